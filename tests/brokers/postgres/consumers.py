@@ -24,7 +24,7 @@ def long_lease_fixture(monkeypatch):
 @pytest.fixture(name="no_polling")
 def no_polling_fixture(monkeypatch):
     """A consumer that has found no job looks again only when it is woken."""
-    monkeypatch.setattr(wakeups.Polling, "plan", lambda polling, _: setattr(polling, "due", math.inf))
+    monkeypatch.setattr(wakeups.Polling, "plan", lambda polling, *_, **__: setattr(polling, "due", math.inf))
 
 
 @pytest.fixture(name="no_upkeep")

@@ -112,15 +112,16 @@ def test_polling_slows_down_to_once_a_second_and_news_speeds_it_up(monkeypatch, 
 @pytest.mark.parametrize(("workers", "longest"), [(1, 0), (4, 0), (10, 0.06), (100, 0.2)])
 def test_a_worker_of_a_fleet_rests_after_wakeups_in_vain_until_it_wins(monkeypatch, workers, longest):
     monkeypatch.setattr(wakeups, "time", type("Clock", (), {"monotonic": lambda: 0.0}))
+    monkeypatch.setattr(wakeups.random, "random", lambda: 0.5)
     polling, delays = wakeups.Polling(is_notified=True), []
 
     for _ in range(9):
         polling.call()
         delays.append(polling.due)
-        polling.miss(workers, 0)
+        polling.miss(workers, backs_off=False)
+        polling.plan(3600.0)
     polling.win()
     polling.call()
 
-    assert delays[:2] == [0, 0]
-    assert longest / 2 <= delays[-1] <= max(delays) <= longest
+    assert delays == [0, 0] + [longest / 2] * 7
     assert polling.due == 0

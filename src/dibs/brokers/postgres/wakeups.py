@@ -1,7 +1,8 @@
 """Wakes workers and waiting callers with NOTIFY, and times the polling that finds unannounced jobs.
 
 A notification is a hint. It may be left out (see `schema/workers.sql`), and none arrives through a pooler.
-It reaches every worker, so in a fleet those that it wakes in vain *rest*: they let the others answer first.
+It reaches every worker, and so does the timer of a delayed job or a rate. So in a fleet, the workers that are woken
+in vain *rest*: they let the others answer first.
 """
 
 from __future__ import annotations
@@ -24,8 +25,12 @@ _SHORTEST, _USUAL, _LONGEST = 0.002, 0.2, 1.0
 _LONG_IDLE = 60.0
 #: The first pause of a worker that gets notifications. One is left out only if another began within this period.
 _SHORTEST_NOTIFIED = 0.01
-#: A worker that was woken in vain rests up to this many seconds for each worker of its queues beyond the first few.
-_REST_PER_WORKER, _FEW_WORKERS = 0.01, 4
+#: A worker rests after so many wake-ups in vain, until it gets a job. The end of its own job can cause the first.
+_MISSES = 2
+#: Up to this many workers of a queue are no fleet: all are woken for each job, and none rests.
+FEW_WORKERS = 4
+#: Each further worker adds these seconds to a rest, and to the pauses of a resting worker that gets no notification.
+_REST_PER_WORKER = 0.01
 
 _WAKE = "SELECT dibs_wake_2(queue) FROM unnest(CAST(? AS text[])) AS queue"
 WAKE_WAITERS = "SELECT dibs_wake_waiters_1()"
@@ -47,45 +52,56 @@ class Polling:
 
     def __init__(self, *, is_notified: bool) -> None:
         self._shortest, self._growth = (_SHORTEST_NOTIFIED, 5) if is_notified else (_SHORTEST, 2)
+        self._is_notified = is_notified
         #: The monotonic time of the next poll.
         self.due = 0.0
         self._pause = self._shortest
         self._active = time.monotonic()
-        #: Until this monotonic time, other workers answer the notifications first.
-        self.rest_end = 0.0
-        self._rest = 0.0
-        self._is_called = False
+        #: The wake-ups in vain since the last job, and whether the next poll follows a notification or a timer.
+        self._misses, self._is_called = 0, False
+        #: While it rests, it answers once in this many seconds, and each worker does so at other moments.
+        self._rest, self._phase = 0.0, random.random()
 
-    def call(self) -> None:
-        """Follow a notification: poll at once, or at the end of a rest."""
+    def postpone(self, moment: float) -> float:
+        """Return the monotonic time at which to answer an event that wakes all workers at this one."""
+        return moment + (self._phase - moment / self._rest) % 1 * self._rest if self._rest else moment
+
+    def call(self, *, yields: bool = False) -> None:
+        """Follow a notification: poll at once, or after a rest.
+
+        Args:
+            yields: the worker is one of a fleet, and runs jobs. It waits for as long as the next resting worker
+                usually needs. Otherwise it would get every job until it is full, while the others are idle.
+        """
+        now = time.monotonic()
+        due = min(self.due, now + _REST_PER_WORKER if yields and not self._rest else self.postpone(now))
         self.hurry()
-        self.due, self._is_called = self.rest_end, True
+        self.due, self._is_called = due, True
 
     def win(self) -> None:
         """Record a claim that got jobs, or an outcome that may have made one ready."""
         self.hurry()
-        self.rest_end, self._rest, self._is_called = 0.0, 0.0, False
+        self._misses, self._is_called, self._rest = 0, False, 0.0
 
-    def miss(self, workers: int, backoff: float) -> None:
-        """Record a claim that got none. Each wake-up in vain after the first brings a longer rest.
+    def miss(self, workers: int, *, backs_off: bool) -> None:
+        """Record a claim that got none.
 
         Args:
             workers: see `SqlReconciler.fewest_workers`.
-            backoff: the seconds for which the worker leaves parked jobs to others. Each of their ends may notify.
+            backs_off: the worker leaves parked jobs to others. Each of their ends may notify.
         """
-        if self._is_called or backoff:
-            longest = min(_USUAL, _REST_PER_WORKER * max(0, workers - _FEW_WORKERS))
-            rest = min(longest, backoff or self._rest * random.uniform(0.5, 1))
-            self.rest_end = time.monotonic() + rest
-            self._pause = max(self._pause, self._rest)
-            self._rest, self._is_called = min(longest, max(_SHORTEST_NOTIFIED, 4 * self._rest)), False
+        self._misses, self._is_called = self._misses + self._is_called, False
+        others = max(0, workers - FEW_WORKERS) if backs_off or self._misses >= _MISSES else 0
+        self._rest = min(_USUAL, _REST_PER_WORKER * others)
+        self._pause = max(self._pause, min(_LONGEST, _REST_PER_WORKER * others) if self._is_notified else self._rest)
 
     def hurry(self) -> None:
         """Poll at once, and begin with short pauses again."""
         self._pause, self._active, self.due = self._shortest, time.monotonic(), 0.0
 
-    def plan(self, at_most: float) -> None:
-        """Set `due` after a poll."""
+    def plan(self, at_most: float, *, is_shared: bool = False) -> None:
+        """Set `due` after a poll. With `is_shared`, other workers poll for the same job in `at_most` seconds."""
         now = time.monotonic()
-        self.due = max(self.rest_end, now + min(self._pause, at_most))
+        self.due = min(now + self._pause, self.postpone(now + at_most) if is_shared else now + at_most)
+        self._is_called |= is_shared and 0 < at_most <= self._pause
         self._pause = min(self._growth * self._pause, _LONGEST if now - self._active > _LONG_IDLE else _USUAL)

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 
 from dibs.brokers.batches import join
-from dibs.brokers.postgres import timeouts
+from dibs.brokers.postgres import timeouts, wakeups
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.postgres.libpq.connection import PostgresConnection, ReadBlock
 from dibs.brokers.postgres.tables.job_table import PostgresJobTable
@@ -161,6 +161,8 @@ class PipeliningConsumer(SqlConsumer):
         self.use_groups()
         #: The fast path of outcomes is on. Their end events then come after the commit, and must store nothing.
         self.settles_at_once = False
+        #: How many jobs the claim after the next settle will ask for.
+        self.next_room = 0
         #: The last transaction of outcomes was not committed. The cause may be a wake-up, which is only a hint.
         self._has_failed = False
 
@@ -168,6 +170,11 @@ class PipeliningConsumer(SqlConsumer):
     def fewest_workers(self) -> int:
         """See `SqlReconciler.fewest_workers`."""
         return 1 if self._reconciler is None else self._reconciler.fewest_workers
+
+    @property
+    def is_in_fleet(self) -> bool:
+        """Whether each of its queues has more than a few workers."""
+        return self.fewest_workers > wakeups.FEW_WORKERS
 
     def collect_if_cleared(self) -> Sequence[Delivery]:
         """Do as `collect_claims` for answered claims, if `without_paused` and `inspect` would do nothing."""
@@ -178,6 +185,12 @@ class PipeliningConsumer(SqlConsumer):
     def _saving(self, size: int) -> AbstractContextManager[Transaction]:
         del size
         return self._without_transaction()
+
+    def _awake_queues(self, batch: SplitBatch) -> Sequence[str]:
+        """A fleet is not woken for keys that this worker can pass on itself. Polls find those that it leaves."""
+        if 0 < len(batch.rest) <= self.next_room and self.is_in_fleet:
+            return self.claimer.queues
+        return super()._awake_queues(batch)
 
     def _settling(self, batch: SplitBatch) -> AbstractContextManager[Transaction]:
         if self.settles_at_once and batch.is_simply_done:

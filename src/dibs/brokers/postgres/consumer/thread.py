@@ -270,6 +270,7 @@ class ConsumerThread:
                 self._mailbox.wake_caller()
         if not requests.outcomes:
             return
+        self._consumer.next_room = self._mailbox.room if batch.rest else 0
         try:
             self._consumer.settle(batch)
         except ReceiptLost as error:
@@ -304,18 +305,22 @@ class ConsumerThread:
         is_due = mailbox.is_in_background and time.monotonic() >= mailbox.next_schedule_poll
         if is_due or self._requests.polls_scheduler:
             wait = self._scheduler.poll()
-            mailbox.next_schedule_poll, mailbox.is_caught_up = time.monotonic() + wait, self._scheduler.is_caught_up
+            mailbox.next_schedule_poll = self._polling.postpone(time.monotonic() + wait) if wait else 0.0
+            mailbox.is_caught_up = self._scheduler.is_caught_up
             self._requests.polls_scheduler = False
 
     def _claim(self, room: int) -> None:
-        claimed = self._consumer.receive(room)
-        self._mailbox.put(claimed, is_cut=self._consumer.claimer.is_cut)
+        consumer, parked = self._consumer, self._consumer.claimer.parked
+        claimed = consumer.receive(room)
+        self._mailbox.put(claimed, is_cut=consumer.claimer.is_cut)
         if claimed:
             self._polling.win()
         else:
-            self._polling.miss(self._consumer.fewest_workers, self._consumer.claimer.parked.backoff())
+            self._polling.miss(consumer.fewest_workers, backs_off=parked.backs_off)
         if len(claimed) < room:
-            self._polling.plan(self._consumer.timeout())
+            timeout = consumer.timeout()
+            is_shared = parked.has_lost or timeout >= consumer.until_due()
+            self._polling.plan(timeout, is_shared=is_shared and not parked.backs_off)
 
     def _keep_lease(self) -> None:
         if self._session.heartbeat():
@@ -334,7 +339,7 @@ class ConsumerThread:
             pass
 
     def _wait_once(self, *, polls: bool) -> bool:
-        """Return True if only notifications came, and they need no turn because the worker rests."""
+        """Return True if only notifications came, and they need no turn yet."""
         mailbox, session, now = self._mailbox, self._session, time.monotonic()
         timeout = 0.0 if session.lease.has_cancels or self._must_admit else session.heartbeat_timeout()
         if polls:
@@ -352,13 +357,13 @@ class ConsumerThread:
                 is_only_news = False
             else:
                 self._read_news(is_readable=True)
-        return is_only_news and time.monotonic() < self._polling.rest_end
+        return is_only_news and time.monotonic() < self._polling.due
 
     def _read_news(self, *, is_readable: bool = False) -> None:
         if queues := self._session.read_news(is_readable=is_readable):
-            if time.monotonic() >= self._polling.rest_end:  # otherwise the poll after the rest finds them
+            self._polling.call(yields=self._consumer.is_in_fleet and bool(self._consumer.held))
+            if time.monotonic() >= self._polling.due:  # otherwise that poll finds them
                 self._consumer.claimer.expect(queues)
-            self._polling.call()
 
     def _reconnect(self) -> None:
         earlier = self._session.lease.identity

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import functools
+import math
 import os
 from collections.abc import Callable, Collection, KeysView, Mapping, Sequence
 from concurrent.futures import Future
@@ -119,11 +120,15 @@ class SqlConsumer:
         if self._reconciler is not None:
             wait = min(wait, self._reconciler.timeout())
         if self._state.has_room:
-            wait = min(wait, _POLL, self._pruner.timeout())
-            if self._state.due is not None:
-                due = self._state.due - self._jobs.skew
-                wait = min(wait, max(0.0, (due * 1_000_000 - message.clock.time_ns()) / 1e9))
+            wait = min(wait, _POLL, self._pruner.timeout(), self.until_due())
         return wait
+
+    def until_due(self) -> float:
+        """Return the seconds until the next job may start without a wake-up."""
+        if self._state.due is None:
+            return math.inf
+        due = self._state.due - self._jobs.skew
+        return max(0.0, (due * 1_000_000 - message.clock.time_ns()) / 1e9)
 
     def receive(self, limit: int) -> Sequence[Delivery]:
         check_caller(self._pid, is_open=self._session.is_open)
@@ -273,8 +278,7 @@ class SqlConsumer:
         if not mine.total:
             return lost
         with self._settling(mine) as changing:
-            parked = self._claimer.parked
-            recorded = changing.settle(mine, self._name, parked.ordered, parked.crowded)
+            recorded = changing.settle(mine, self._name, self._claimer.parked.ordered, self._awake_queues(mine))
             # Before the wake-ups, after which these workers no longer count as idle.
             own = self._claimer.queues
             rivals = [queue for queue in recorded.blocked if queue not in own and session.has_idle_worker(queue)]
@@ -302,6 +306,10 @@ class SqlConsumer:
             changing.settle(batch, self._name, self._claimer.parked.ordered)
             self._session.connection.execute("SELECT 1").fetchall()  # an engine may send statements only for a result
             raise _RollBack
+
+    def _awake_queues(self, batch: SplitBatch) -> Sequence[str]:  # noqa: ARG002
+        """Return the queues whose workers need no wake-up for the keys that these outcomes free."""
+        return self._claimer.parked.crowded
 
     def _settling(self, batch: SplitBatch) -> AbstractContextManager[Transaction]:
         return transaction(self._session, self._prefix, size=batch.size)
