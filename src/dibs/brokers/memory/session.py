@@ -103,13 +103,13 @@ class MemorySession(Session):
     def notify(self, changes: Changes) -> None:
         self._notifier.notify(changes)
 
-    def is_alive(self, worker: workers.Worker) -> bool:  # noqa: ARG002
-        """Return True: the database ends with the process of its workers."""
-        return True
+    def find_alive(self, workers: Sequence[workers.Worker]) -> Sequence[workers.Worker]:
+        """Return all: the database ends with the process of its workers."""
+        return workers
 
-    def read_status(self, worker: workers.Worker) -> WorkerInfo | None:
-        mailbox = self._notifier.mailboxes.get(worker.id)
-        return None if mailbox is None else mailbox.status
+    def read_statuses(self, workers: Sequence[workers.Worker]) -> Sequence[WorkerInfo | None]:
+        mailboxes = (self._notifier.mailboxes.get(worker.id) for worker in workers)
+        return [None if mailbox is None else mailbox.status for mailbox in mailboxes]
 
 
 class MemoryWorkerSession(MemorySession, WorkerSession):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, suppress
 
 import msgspec
@@ -28,11 +29,11 @@ SELECT NOT pg_is_in_recovery() AND current_setting('default_transaction_read_onl
 _STATUS = msgspec.json.Decoder(WorkerInfo)
 
 # The functions are served by the primary keys.
-_IS_ALIVE = """
-SELECT 1 FROM dibs_session_1(?) AS its
+_ALIVE = """
+SELECT id FROM unnest(CAST(? AS bigint[])) AS id, dibs_session_1(id) AS its
 WHERE boot = pg_postmaster_start_time() AND beat + lease > clock_timestamp() AND NOT dibs_is_unlocked_1(its)
 """
-_READ_STATUS = "SELECT status FROM dibs_session_1(?)"
+_STATUSES = "SELECT id, status FROM unnest(CAST(? AS bigint[])) AS id, dibs_session_1(id)"
 _OTHERS = "SELECT queues, (dibs_session_1(id)).status FROM dibs_workers WHERE id <> ?"
 
 
@@ -72,16 +73,22 @@ class PostgresSession(Session):
             with suppress(BrokerError), self.read():
                 wakeups.notify(self._connection, changes)
 
-    def is_alive(self, worker: Worker) -> bool:
-        """See `Session.is_alive`. A standby has no heartbeats, so every registered worker counts there."""
-        return self._is_standby() or _is_alive(self._connection, worker)
+    def find_alive(self, workers: Sequence[Worker]) -> Sequence[Worker]:
+        """See `Session.find_alive`. A standby has no heartbeats, so every registered worker counts there."""
+        if not workers or self._is_standby():
+            return workers
+        alive = set(self._connection.execute(_ALIVE, ([worker.id for worker in workers],)))
+        return [worker for worker in workers if (worker.id,) in alive]
 
-    def read_status(self, worker: Worker) -> WorkerInfo | None:
+    def read_statuses(self, workers: Sequence[Worker]) -> Sequence[WorkerInfo | None]:
+        if not workers:
+            return []
         if self._is_standby():
             raise WorkersUnknown(
                 f"{self._database.location} is a standby. Only the primary server knows the workers."
             )
-        return _read_status(self._connection, worker)
+        stored = dict(self._connection.execute(_STATUSES, ([worker.id for worker in workers],)))
+        return [_decode(stored[worker.id]) for worker in workers]
 
     def is_uncertain(self, error: BrokerError) -> bool:
         return isinstance(error, ConnectionLost) and error.is_uncertain
@@ -92,25 +99,14 @@ class PostgresSession(Session):
         return self._may_be_standby
 
 
-def _is_alive(connection: Connection, worker: Worker) -> bool:
-    """Tell whether a worker is connected, and its lease lasts."""
-    return connection.execute(_IS_ALIVE, (worker.id,)).fetchone() is not None
+def queues_with_room(connection: Connection, me: int) -> list[list[str]]:
+    """Return the queues of each other worker, or none if it had no free slot according to its last status."""
+    found = connection.execute(_OTHERS, (me,))
+    return [json.loads(queues) if _has_room(_decode(stored)) else [] for queues, stored in found]
 
 
-def _read_status(connection: Connection, worker: Worker) -> WorkerInfo | None:
-    """Return a worker's last status, or None if it is missing or of another version."""
-    (status,) = connection.execute(_READ_STATUS, (worker.id,)).fetchone()
-    return _decode(status)
-
-
-def served_with_room(connection: Connection, me: int) -> set[str]:
-    """Return the queues of the other workers that had a free slot according to their last status."""
-    served: set[str] = set()
-    for queues, stored in connection.execute(_OTHERS, (me,)):
-        status = _decode(stored)
-        if status is not None and not status.is_ending and sum(each.held for each in status.executors) < status.slots:
-            served.update(json.loads(queues))
-    return served
+def _has_room(status: WorkerInfo | None) -> bool:
+    return status is not None and not status.is_ending and sum(each.held for each in status.executors) < status.slots
 
 
 def _decode(status: bytes | None) -> WorkerInfo | None:

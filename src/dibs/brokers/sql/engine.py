@@ -144,12 +144,12 @@ class Session(Protocol):
         """Wake the workers and callers that a committed transaction concerns. Never raises."""
 
     @abstractmethod
-    def is_alive(self, worker: Worker) -> bool:
-        """Return False only if a registered worker is certainly dead."""
+    def find_alive(self, workers: Sequence[Worker]) -> Sequence[Worker]:
+        """Return these registered workers, except those that are certainly dead."""
 
     @abstractmethod
-    def read_status(self, worker: Worker) -> WorkerInfo | None:
-        """Return the status that a worker published last."""
+    def read_statuses(self, workers: Sequence[Worker]) -> Sequence[WorkerInfo | None]:
+        """Return the status that each worker published last, or None if it is missing or of another version."""
 
     def check(self) -> None:
         """Raise a `BrokerError` if the database was replaced. Writes check this by themselves."""
@@ -209,7 +209,7 @@ class WorkerSession(Session, Protocol):
 
     @abstractmethod
     def publish_status(self, status: WorkerInfo) -> None:
-        """Make the worker's status available to `read_status`."""
+        """Make the worker's status available to `read_statuses`."""
 
     @abstractmethod
     def close(self) -> None:

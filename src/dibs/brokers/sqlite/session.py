@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from itertools import chain
 from typing import TYPE_CHECKING, TypeVar
@@ -73,13 +73,18 @@ class SqliteSession(Session):
         for worker in changes.cancelling:
             poke(fifo_path(self._store.directory, worker), CANCELS)
 
-    def is_alive(self, worker: Worker) -> bool:
+    def find_alive(self, workers: Sequence[Worker]) -> Sequence[Worker]:
+        return list(filter(self._is_alive, workers))
+
+    def _is_alive(self, worker: Worker) -> bool:
         """Try the worker's lock file."""
         with examine(self._store.directory, worker) as liveness:
             return liveness is not Liveness.DEAD
 
-    def read_status(self, worker: Worker) -> WorkerInfo | None:
-        """Read the worker's status file. Return None if it is missing or of another version."""
+    def read_statuses(self, workers: Sequence[Worker]) -> Sequence[WorkerInfo | None]:
+        return list(map(self._read_status, workers))
+
+    def _read_status(self, worker: Worker) -> WorkerInfo | None:
         try:
             return _STATUS.decode(snapshot_path(self._store.directory, worker.id).read_bytes())
         except (OSError, msgspec.DecodeError):

@@ -24,8 +24,8 @@ from dibs.ledger.snapshot import WorkerInfo
 _ANNOUNCE_EVERY = 0.01
 #: Seconds that a statement waits for a lock. No heartbeat is sent meanwhile.
 _LOCK_TIMEOUT = 2.0
-#: Seconds between two readings of the other workers' statuses.
-_SURVEY_EVERY = 0.2
+#: Seconds between two readings of the other workers' statuses. It grows with every `_SURVEYED` of them.
+_SURVEY_EVERY, _SURVEYED = 0.2, 8
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = f"SELECT seq, receipt FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
@@ -111,15 +111,16 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         """Return True."""
         return True
 
-    def is_alive(self, worker: Worker) -> bool:  # noqa: ARG002
-        """Return True. This worker removes the dead, and after a restart of the server the others need time."""
-        return True
+    def find_alive(self, workers: Sequence[Worker]) -> Sequence[Worker]:
+        """Return all. This worker removes the dead, and after a restart of the server the others need time."""
+        return workers
 
     def has_idle_worker(self, queue: str) -> bool:
-        """See `WorkerSession.has_idle_worker`. The answer can be a second old."""
+        """See `WorkerSession.has_idle_worker`. The answer can be a second old, and more in a large fleet."""
         if (now := time.monotonic()) >= self._next_survey:
-            self._served_with_room = session.served_with_room(self._connection, self.id)
-            self._next_survey = now + _SURVEY_EVERY
+            others = session.queues_with_room(self._connection, self.id)
+            self._served_with_room = set[str]().union(*others)
+            self._next_survey = now + _SURVEY_EVERY * (1 + len(others) // _SURVEYED)
         return queue in self._served_with_room
 
     def announce_ends(self) -> None:

@@ -266,9 +266,6 @@ def _count_queues(session: Session, *, prefix: str, only: Collection[str] | None
 
 def _count_consumers(session: Session, names: set[str]) -> Counter[str]:
     """Count the live workers of these queues. A dead one keeps its row until it is recovered."""
-    consumers: Counter[str] = Counter()
-    for worker in workers.read_all(session.connection):
-        served = names.intersection(json.loads(worker.queues))
-        if served and session.is_alive(worker):
-            consumers.update(served)
-    return consumers
+    served = {each: names.intersection(json.loads(each.queues)) for each in workers.read_all(session.connection)}
+    alive = session.find_alive([worker for worker in served if served[worker]])
+    return Counter(queue for worker in alive for queue in served[worker])

@@ -141,14 +141,20 @@ class SqlLedger(TableLedger):
 
     @repeatable
     def workers(self) -> list[WorkerInfo]:
-        found = []
+        served = {}
         with self._engine.session() as session, session.read():
             hidden = self._app_scope.foreign_queues(session.connection)
             for worker in read_all(session.connection):
                 stored = [queue for queue in json.loads(worker.queues) if queue not in hidden]
                 ours = [queue.removeprefix(self._prefix) for queue in stored if queue.startswith(self._prefix)]
-                if ours and (status := session.read_status(worker)) is not None and session.is_alive(worker):
-                    found.append(conceal_worker(msgspec.structs.replace(status, queues=ours)))
+                if ours:
+                    served[worker] = ours
+            alive = session.find_alive(list(served))
+            found = [
+                conceal_worker(msgspec.structs.replace(status, queues=served[worker]))
+                for worker, status in zip(alive, session.read_statuses(alive), strict=True)
+                if status is not None
+            ]
         return sorted(found, key=lambda status: status.worker)
 
     @repeatable

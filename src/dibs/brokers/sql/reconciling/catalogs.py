@@ -13,7 +13,8 @@ from msgspec.structs import asdict
 
 from dibs.brokers.reconciling import Precedence
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.workers import COLUMNS, Worker
+from dibs.brokers.sql.known_registrations import KnownRegistrations
+from dibs.brokers.sql.workers import COLUMNS
 from dibs.brokers.tables.connection import Connection
 from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import TaskEntry, unpack_catalog
@@ -31,8 +32,11 @@ WHERE worker = (SELECT min(worker) FROM dibs_catalogs WHERE namespace = ?)
 _LEAVE = "DELETE FROM dibs_catalogs WHERE worker = ?"
 _PRUNE = "DELETE FROM dibs_catalogs WHERE worker NOT IN (SELECT id FROM dibs_workers)"
 # Served by the primary keys.
-_WORKERS = "dibs_workers LEFT JOIN dibs_catalogs ON worker = id WHERE coalesce(namespace, schedules_namespace) = ?"
-_READ = f"SELECT coalesce(member, schedules), revision, {COLUMNS} FROM {_WORKERS} ORDER BY id"  # noqa: S608
+_WORKERS = "dibs_workers LEFT JOIN dibs_catalogs ON worker = id WHERE coalesce(namespace, schedules_namespace) = ?1"
+_READ = f"""
+SELECT CASE WHEN id NOT IN (SELECT value FROM json_each(?2)) THEN coalesce(member, schedules) END, revision, {COLUMNS}
+FROM {_WORKERS} ORDER BY id
+"""  # noqa: S608
 _VERSION = f"""
 SELECT count(*) || '/' || count(revision) || '/' || sum(id) || '/' || sum(coalesce(revision, 0)) FROM {_WORKERS}
 """  # noqa: S608
@@ -84,22 +88,24 @@ def leave(connection: Connection, worker: int) -> None:
 
 
 def version(connection: Connection, prefix: str) -> str:
-    """Return a text that changes with the result of `read`."""
+    """Return a text that changes with the result of `Reader.read`."""
     return connection.execute(_VERSION, (prefix,)).fetchall()[0][0] or ""
 
 
-def read(session: Session, prefix: str) -> Roster:
-    """Read the workers' catalogs."""
-    registrations: list[Registration] = []
-    catalogs, older = {}, set()
-    for data, revision, *row in session.connection.execute(_READ, (prefix,)).fetchall():
-        worker = Worker(*row)
-        if session.is_alive(worker):
-            registrations.append(registration := msgspec.json.decode(data, type=_Joined))
-            if revision is not None:
-                catalogs[worker.id] = unpack_catalog(registration.catalog).tasks
-                if not registration.knows_queues:
-                    older.add(worker.id)
-    precedence = Precedence(registrations)
-    undivided = (name for each in older for name, task in catalogs[each].items() if precedence.is_newest(name, task))
-    return Roster(registrations, precedence, catalogs, frozenset(older), frozenset(undivided))
+class Reader:
+    """Reads the catalogs that it does not know yet."""
+
+    def __init__(self) -> None:
+        self._known = KnownRegistrations(_READ, _Joined)
+
+    def read(self, session: Session, prefix: str) -> Roster:
+        """Return the present workers."""
+        found = self._known.read(session, prefix)
+        joined = {worker.id: each for (worker, revision), each in found.items() if revision is not None}
+        catalogs = {worker: unpack_catalog(each.catalog).tasks for worker, each in joined.items()}
+        older = frozenset(worker for worker, each in joined.items() if not each.knows_queues)
+        precedence = Precedence(found.values())
+        undivided = (
+            name for each in older for name, task in catalogs[each].items() if precedence.is_newest(name, task)
+        )
+        return Roster(list(found.values()), precedence, catalogs, older, frozenset(undivided))

@@ -42,7 +42,8 @@ _OF_TASKS = "namespace = ?1 AND task IN (SELECT value FROM json_each(?2))"
 _ADVANCE = f"UPDATE dibs_passes SET position = ?3 WHERE {_OF_TASKS} AND position < ?3"  # noqa: S608
 _HOLD = "INSERT INTO dibs_holds (namespace, worker, task, name) VALUES (?, ?, ?, ?)"
 _END_HOLD = "DELETE FROM dibs_holds WHERE namespace = ? AND worker = ? AND task = ?"
-_WITHDRAW = "DELETE FROM dibs_holds WHERE worker = ? OR worker NOT IN (SELECT id FROM dibs_workers)"
+_OWN_OR_LEFT = "dibs_holds WHERE worker = ? OR worker NOT IN (SELECT id FROM dibs_workers)"
+_WITHDRAW, _ANY_TO_WITHDRAW = f"DELETE FROM {_OWN_OR_LEFT}", f"SELECT 1 FROM {_OWN_OR_LEFT} LIMIT 1"  # noqa: S608
 
 
 class Pass(NamedTuple):
@@ -215,6 +216,11 @@ def end(
         connection.executemany(_END_HOLD, holds)
 
 
+def has_holds(connection: Connection, worker: int) -> bool:
+    """Tell whether `set_holds` would end any."""
+    return bool(connection.execute(_ANY_TO_WITHDRAW, (worker,)).fetchall())
+
+
 def set_holds(connection: Connection, prefix: str, worker: int, limits: Mapping[str, str]) -> bool:
     """Replace a worker's holds with these limits by task. Tell whether a hold may have ended."""
     withdrawn = connection.execute(_WITHDRAW, (worker,))
@@ -225,7 +231,7 @@ def set_holds(connection: Connection, prefix: str, worker: int, limits: Mapping[
 
 def report(session: Session, prefix: str) -> list[Unreconciled]:
     """Return the tasks for which live workers have a pass under way."""
-    workers, found = catalogs.read(session, prefix), []
+    workers, found = catalogs.Reader().read(session, prefix), []
     for name, rows in sorted(read(session.connection, prefix).items()):
         if any(row.last_seq for row in rows.values()):
             tasks = {each[name].declaration: each[name] for each in workers.catalogs.values() if name in each}

@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -36,6 +37,26 @@ _AFTER_ERROR = 3.0
 _YIELD, _MANY_JOBS = 0.1, 64
 
 
+class _Plan(NamedTuple):
+    """What a roster requires of one worker."""
+
+    version: str
+    workers: catalogs.Roster
+    #: Those of its current tasks.
+    shares: dict[str, passes.Share]
+    #: The rows of all tasks as they were read, and those that its own tasks need.
+    stored: passes.Rows
+    rows: passes.Rows
+    #: By task, the limit that must wait.
+    holds: dict[str, str]
+
+    @property
+    def changed(self) -> passes.Rows:
+        """The rows to store."""
+        sealed = {name: passes.seal(each) for name, each in self.rows.items()}
+        return {name: each for name, each in sealed.items() if each != self.stored.get(name, {})}
+
+
 class SqlReconciler:
     """See `Reconciler`. It uses the session of its consumer."""
 
@@ -48,14 +69,15 @@ class SqlReconciler:
         self._prefix = prefix
         self._registration = member
         self._has_joined = self._is_closed = False
+        self._catalogs = catalogs.Reader()
         self._roster = catalogs.Roster([], Precedence(()), {}, frozenset(), frozenset())
-        #: The roster's version at the last `_plan`.
+        #: The roster's version at the last `_adopt`.
         self._version = ""
         #: The shares of the current tasks whose passes have not ended.
         self._awaited: dict[str, passes.Share] = {}
         self._pass: PassScan | None = None
         self._catch_up = CatchUp(prefix, frozenset(member.queues))
-        #: The batch that the caller has, until a `_plan` voids it.
+        #: The batch that the caller has, until `_adopt` voids it.
         self._step: ScanStep | None = None
         #: The monotonic time of the next step. Infinite while the caller has a batch, and after `close`.
         self._due = 0.0
@@ -73,7 +95,7 @@ class SqlReconciler:
     def join(self) -> None:
         """Store the worker's catalog and holds, unless that is done. No claim may come before it."""
         if not (self._has_joined or self._is_closed):
-            self._plan()
+            self._adopt(self._store_plan())
 
     def timeout(self) -> float:
         """Return the seconds until `take` has work. A routine check waits for the worker's next turn."""
@@ -156,53 +178,64 @@ class SqlReconciler:
 
     def _follow_workers(self) -> None:
         self.join()
-        if not self._is_closed:
-            with self._session.read():
-                version = catalogs.version(self._session.connection, self._prefix)
-            if version != self._version:
-                self._plan()
+        if self._is_closed:
+            return
+        session = self._session
+        with session.read():
+            version = catalogs.version(session.connection, self._prefix)
+            if version == self._version:
+                return
+            plan = self._draft(version)
+            must_write = plan.changed or plan.holds or passes.has_holds(session.connection, session.id)
+        # A worker that is like the others changes no row, and all of them would queue for the lock.
+        self._adopt(self._store_plan() if must_write else plan)
 
-    def _plan(self) -> None:
-        """Begin the passes that the present workers require, and take up those that this worker leads."""
-        session, connection, prefix = self._session, self._session.connection, self._prefix
-        with self._transaction() as changing:
-            if not self._has_joined:
-                catalogs.join(connection, prefix, session.id, self._registration)
-            version, workers = catalogs.version(connection, prefix), catalogs.read(session, prefix)
-            shares, rows = self._begin_passes(workers)
-            awaited = {name: share for name, share in shares.items() if share.unfinished}
-            holds = {name: hold for name, share in awaited.items() if (hold := share.hold())}
-            if passes.set_holds(connection, prefix, session.id, holds):
-                changing.apply_terms()
-        for name in sorted(holds.keys() - self._awaited.keys()):
-            if limit := shares[name].held_limit():
-                _LOG.info("limit starts no job until the waiting jobs are in order task=%s limit=%s", name, limit)
-        self._has_joined, self._version, self._roster, self._awaited = True, version, workers, awaited
-        served = Counter(queue for each in workers.registrations for queue in each.queues)
-        self.fewest_workers = min((served[queue] for queue in self._registration.queues), default=1)
-        led = {name: share for name, share in shares.items() if workers.leader(name, share.task) == session.id}
-        unfinished = {name: share for name, share in led.items() if name in awaited}
-        self._pass = PassScan(prefix, workers, unfinished) if unfinished else None
-        self._catch_up.lead(workers, led, rows)
-        self._step, self.is_caught_up = None, False
-        if self._due < math.inf:
-            self._due = 0.0
-        self._update_standing()
-
-    def _begin_passes(self, workers: catalogs.Roster) -> tuple[dict[str, passes.Share], passes.Rows]:
-        """Return the shares of the worker's current tasks, and the rows of all tasks."""
+    def _draft(self, version: str) -> _Plan:
+        """Find the passes that the present workers require. `version` must be read first."""
         connection = self._session.connection
-        stored, last_seq = passes.read(connection, self._prefix), reading.last_seq(connection)
+        workers, stored = self._catalogs.read(self._session, self._prefix), passes.read(connection, self._prefix)
         if self._session.id not in workers.catalogs:  # the others take it for dead
-            return {}, stored
+            return _Plan(version, workers, {}, stored, {}, {})
+        last_seq = reading.last_seq(connection)
         standing = workers.precedence.standing(self._registration, (), workers.undivided)
         rows = {name: passes.divide(workers, name, stored.get(name, {})) for name in self._tasks}
         shares = {name: passes.Share(workers, name, self._tasks[name], rows[name]) for name in standing.current}
         for name, share in shares.items():
             passes.begin(share, last_seq, is_disputed=name in standing.disputed)
             rows[name] |= share.rows
-        passes.store(connection, self._prefix, stored, {name: passes.seal(each) for name, each in rows.items()})
-        return shares, stored | rows
+        holds = {name: hold for name, share in shares.items() if share.unfinished and (hold := share.hold())}
+        return _Plan(version, workers, shares, stored, rows, holds)
+
+    def _store_plan(self) -> _Plan:
+        """Draft a plan under the lock, and store its passes and holds."""
+        session, connection, prefix = self._session, self._session.connection, self._prefix
+        with self._transaction() as changing:
+            if not self._has_joined:
+                catalogs.join(connection, prefix, session.id, self._registration)
+            plan = self._draft(catalogs.version(connection, prefix))
+            passes.store(connection, prefix, plan.stored, plan.changed)
+            if passes.set_holds(connection, prefix, session.id, plan.holds):
+                changing.apply_terms()
+        return plan
+
+    def _adopt(self, plan: _Plan) -> None:
+        """Follow a plan that the tables agree with, and take up the passes that this worker leads."""
+        session, prefix, workers, shares = self._session, self._prefix, plan.workers, plan.shares
+        for name in sorted(plan.holds.keys() - self._awaited.keys()):
+            if limit := shares[name].held_limit():
+                _LOG.info("limit starts no job until the waiting jobs are in order task=%s limit=%s", name, limit)
+        awaited = {name: share for name, share in shares.items() if share.unfinished}
+        self._has_joined, self._version, self._roster, self._awaited = True, plan.version, workers, awaited
+        served = Counter(queue for each in workers.registrations for queue in each.queues)
+        self.fewest_workers = min((served[queue] for queue in self._registration.queues), default=1)
+        led = {name: share for name, share in shares.items() if workers.leader(name, share.task) == session.id}
+        unfinished = {name: share for name, share in led.items() if name in awaited}
+        self._pass = PassScan(prefix, workers, unfinished) if unfinished else None
+        self._catch_up.lead(workers, led, plan.stored | plan.rows)
+        self._step, self.is_caught_up = None, False
+        if self._due < math.inf:
+            self._due = 0.0
+        self._update_standing()
 
     def _read_step(self) -> ScanStep | None:
         """Return the next step of the pass, or else of the catch-up. None if this worker has neither."""

@@ -12,9 +12,10 @@ import msgspec
 
 from dibs.brokers import schedules
 from dibs.brokers.sql.engine import WorkerSession
+from dibs.brokers.sql.known_registrations import KnownRegistrations
 from dibs.brokers.sql.schedules.schedule_table import ScheduleTable, lock_name
 from dibs.brokers.sql.transitions import Transaction, transaction
-from dibs.brokers.sql.workers import COLUMNS, Worker
+from dibs.brokers.sql.workers import COLUMNS
 from dibs.brokers.tables import queries, tags
 from dibs.errors import BrokerError
 from dibs.ledger.job_info import JobInfo
@@ -36,7 +37,11 @@ _BUSY = 0.05
 _READERS = 8
 
 JOIN = "UPDATE dibs_workers SET schedules_namespace = ?, schedules = ? WHERE id = ?"
-_REGISTRATIONS = f"SELECT schedules, {COLUMNS} FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"  # noqa: S608
+# A worker's registration for the schedules never changes, so it needs no revision.
+_REGISTRATIONS = f"""
+SELECT CASE WHEN id NOT IN (SELECT value FROM json_each(?2)) THEN schedules END, 0, {COLUMNS}
+FROM dibs_workers WHERE schedules_namespace = ?1 ORDER BY id
+"""  # noqa: S608
 # Served by dibs_schedules_wake and dibs_schedules_rewind. The last id also reveals a worker that came and went.
 PEEK = """
 SELECT (SELECT min(wake) FROM dibs_schedules WHERE namespace = ?1),
@@ -65,6 +70,7 @@ class SqlScheduler:
         self._prefix = prefix
         self._header_warnings = HeaderWarnings()
         self._has_joined = False
+        self._known = KnownRegistrations(_REGISTRATIONS, Registration)
         self._registrations: list[Registration] = []
         #: The ids of the workers that the declared schedules were last compared with.
         self._worker_ids: str | None = None
@@ -126,7 +132,7 @@ class SqlScheduler:
                 self._peek(),
             )
             if not self._has_joined or worker_ids != self._worker_ids:
-                self._registrations = self._live_registrations()
+                self._registrations = list(self._known.read(self._session, self._prefix).values())
                 schedules.follow_registrations(table, table.all(only_declared=True), self._registrations, now)
             due, deadline = table.due(now, _BATCH), time.monotonic() + _LONGEST
             jobs = _Jobs(self._session, changing, self._prefix, self._header_warnings)
@@ -139,14 +145,6 @@ class SqlScheduler:
                 self._jobs.gate.make_durable(self._connection)
         self._has_joined, self._worker_ids = True, worker_ids
         return True
-
-    def _live_registrations(self) -> list[Registration]:
-        found = self._connection.execute(_REGISTRATIONS, (self._prefix,)).fetchall()
-        return [
-            msgspec.json.decode(data, type=Registration)
-            for data, *row in found
-            if self._session.is_alive(Worker(*row))
-        ]
 
 
 class _Jobs:
