@@ -125,3 +125,13 @@ def test_a_worker_of_a_fleet_rests_after_wakeups_in_vain_until_it_wins(monkeypat
 
     assert delays == [0, 0] + [longest / 2] * 7
     assert polling.due == 0
+
+
+@pytest.mark.parametrize(("losses", "rests"), [([True] * 4, False), ([True, False] * 2, True), ([False] * 4, False)])
+def test_lost_claims_bring_a_rest_only_if_no_job_was_left(losses, rests):
+    polling = wakeups.Polling(is_notified=True)
+
+    for has_lost in losses:
+        polling.miss(50, backs_off=False, has_lost=has_lost)
+
+    assert (polling.postpone(0.0) > 0) == rests

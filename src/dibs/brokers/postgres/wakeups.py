@@ -83,14 +83,16 @@ class Polling:
         self.hurry()
         self._misses, self._is_called, self._rest = 0, False, 0.0
 
-    def miss(self, workers: int, *, backs_off: bool) -> None:
+    def miss(self, workers: int, *, backs_off: bool, has_lost: bool = False) -> None:
         """Record a claim that got none.
 
         Args:
             workers: see `SqlReconciler.fewest_workers`.
             backs_off: the worker leaves parked jobs to others. Each of their ends may notify.
+            has_lost: others took its jobs. That counts as a wake-up, which is in vain if no job is left.
         """
-        self._misses, self._is_called = self._misses + self._is_called, False
+        self._misses += self._is_called and not has_lost
+        self._is_called = has_lost
         others = max(0, workers - FEW_WORKERS) if backs_off or self._misses >= _MISSES else 0
         self._rest = min(_USUAL, _REST_PER_WORKER * others)
         self._pause = max(self._pause, min(_LONGEST, _REST_PER_WORKER * others) if self._is_notified else self._rest)

@@ -316,7 +316,7 @@ class ConsumerThread:
         if claimed:
             self._polling.win()
         else:
-            self._polling.miss(consumer.fewest_workers, backs_off=parked.backs_off)
+            self._polling.miss(consumer.fewest_workers, backs_off=parked.backs_off, has_lost=parked.has_lost)
         if len(claimed) < room:
             timeout = consumer.timeout()
             is_shared = parked.has_lost or timeout >= consumer.until_due()
