@@ -40,7 +40,7 @@ def run(monkeypatch):
                 worker.win()
             else:
                 worker.miss(size, backs_off=False)
-            worker.plan(arrival - clock.now if by == "timer" else math.inf, is_shared=by == "timer")
+            worker.plan(arrival - clock.now if by == "timer" else math.inf, is_timer=by == "timer")
         return polls / JOBS, waits, winners
 
     return run

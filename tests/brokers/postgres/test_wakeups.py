@@ -6,9 +6,10 @@ import pytest
 
 from dibs import BrokerError, Dibs
 from dibs.brokers.postgres import wakeups
+from dibs.brokers.sql.gate import parked_claim
 from tests.brokers.postgres.conftest import heard_before_a_last_word
 from tests.brokers.postgres.consumers import hold, long_lease_fixture, no_polling_fixture  # noqa: F401
-from tests.conformance.asking import cancel_what_is_asked
+from tests.conformance.asking import cancel_what_is_asked, snapshot
 from tests.conformance.gated import Shop
 from tests.support.waiting import TIMEOUT, job, receive, until
 
@@ -135,3 +136,35 @@ def test_lost_claims_bring_a_rest_only_if_no_job_was_left(losses, rests):
         polling.miss(50, backs_off=False, has_lost=has_lost)
 
     assert (polling.postpone(0.0) > 0) == rests
+
+
+def test_notifications_of_jobs_that_wait_for_a_rate_do_not_delay_its_timer(monkeypatch):
+    monkeypatch.setattr(wakeups, "time", type("Clock", (), {"monotonic": lambda: 0.0}))
+    polling = wakeups.Polling(is_notified=True)
+
+    for _ in range(9):
+        polling.call()
+        polling.miss(50, backs_off=False)
+        polling.plan(0.05, is_timer=True)
+
+    assert polling.due == 0.05
+
+
+@pytest.mark.parametrize(("workers", "is_left"), [(4, False), (5, True)])
+def test_a_freed_key_is_left_to_a_better_job_for_as_long_as_its_workers_may_rest(
+    postgres_world, monkeypatch, workers, is_left
+):
+    monkeypatch.setattr(parked_claim, "_YIELD_MS", 0)
+    monkeypatch.setattr(wakeups, "_USUAL", 3600.0)
+    monkeypatch.setattr(wakeups, "_REST_PER_WORKER", 3600.0)
+    with closing(Dibs(postgres_world.url)) as app, closing(Shop(app)) as shop:
+        shop.start(first := shop.limited.enqueue(1))
+        shop.limited.enqueue(1)
+        shop.limited.using(queue="other", priority=5).enqueue(1)
+        for number in range(workers):
+            (other := shop.consume("other")).show(snapshot(f"host:{number}"))
+        assert shop.starts_nothing(on=other)
+
+        shop.end(first)
+
+        assert bool(shop.consumer.receive(1)) != is_left

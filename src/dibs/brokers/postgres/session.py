@@ -99,10 +99,9 @@ class PostgresSession(Session):
         return self._may_be_standby
 
 
-def queues_with_room(connection: Connection, me: int) -> list[list[str]]:
-    """Return the queues of each other worker, or none if it had no free slot according to its last status."""
-    found = connection.execute(_OTHERS, (me,))
-    return [json.loads(queues) if _has_room(_decode(stored)) else [] for queues, stored in found]
+def survey(connection: Connection, me: int) -> list[tuple[list[str], bool]]:
+    """Return the queues of each other worker, and whether it had a free slot according to its last status."""
+    return [(json.loads(queues), _has_room(_decode(stored))) for queues, stored in connection.execute(_OTHERS, (me,))]
 
 
 def _has_room(status: WorkerInfo | None) -> bool:

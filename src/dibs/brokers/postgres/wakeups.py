@@ -7,6 +7,7 @@ in vain *rest*: they let the others answer first.
 
 from __future__ import annotations
 
+import math
 import random
 import time
 
@@ -47,6 +48,11 @@ def notify(connection: Connection, changes: Changes) -> None:
         connection.execute(TELL, (CANCEL,))
 
 
+def longest_rest(workers: int) -> float:
+    """Return the most seconds for which one of so many workers of a queue leaves a wake-up unanswered."""
+    return min(_USUAL, _REST_PER_WORKER * max(0, workers - FEW_WORKERS))
+
+
 class Polling:
     """When an idle worker looks for jobs again: soon after work or news, then less and less often."""
 
@@ -57,8 +63,10 @@ class Polling:
         self.due = 0.0
         self._pause = self._shortest
         self._active = time.monotonic()
-        #: The wake-ups in vain since the last job, and whether the next poll follows a notification or a timer.
+        #: The wake-ups in vain since the last job, and whether the next poll follows a notification or a lost claim.
         self._misses, self._is_called = 0, False
+        #: How many of them were timers, and the monotonic time of the next timer.
+        self._missed_timers, self._timer = 0, math.inf
         #: While it rests, it answers once in this many seconds, and each worker does so at other moments.
         self._rest, self._phase = 0.0, random.random()
 
@@ -82,6 +90,7 @@ class Polling:
         """Record a claim that got jobs, or an outcome that may have made one ready."""
         self.hurry()
         self._misses, self._is_called, self._rest = 0, False, 0.0
+        self._missed_timers, self._timer = 0, math.inf
 
     def miss(self, workers: int, *, backs_off: bool, has_lost: bool = False) -> None:
         """Record a claim that got none.
@@ -91,19 +100,24 @@ class Polling:
             backs_off: the worker leaves parked jobs to others. Each of their ends may notify.
             has_lost: others took its jobs. That counts as a wake-up, which is in vain if no job is left.
         """
-        self._misses += self._is_called and not has_lost
-        self._is_called = has_lost
-        others = max(0, workers - FEW_WORKERS) if backs_off or self._misses >= _MISSES else 0
-        self._rest = min(_USUAL, _REST_PER_WORKER * others)
-        self._pause = max(self._pause, min(_LONGEST, _REST_PER_WORKER * others) if self._is_notified else self._rest)
+        was_timer = time.monotonic() >= self._timer
+        self._misses += (self._is_called or was_timer) and not has_lost
+        self._missed_timers += was_timer
+        self._is_called = has_lost and not backs_off
+        self._rest = longest_rest(workers) if backs_off or self._misses >= _MISSES else 0.0
+        if self._rest:
+            pause = min(_LONGEST if self._is_notified else _USUAL, _REST_PER_WORKER * (workers - FEW_WORKERS))
+            self._pause = max(self._pause, pause)
 
     def hurry(self) -> None:
         """Poll at once, and begin with short pauses again."""
         self._pause, self._active, self.due = self._shortest, time.monotonic(), 0.0
 
-    def plan(self, at_most: float, *, is_shared: bool = False) -> None:
-        """Set `due` after a poll. With `is_shared`, other workers poll for the same job in `at_most` seconds."""
+    def plan(self, at_most: float, *, is_timer: bool = False) -> None:
+        """Set `due` after a poll. With `is_timer`, all workers know that a job is due in `at_most` seconds."""
         now = time.monotonic()
-        self.due = min(now + self._pause, self.postpone(now + at_most) if is_shared else now + at_most)
-        self._is_called |= is_shared and 0 < at_most <= self._pause
+        # A rate never makes up for a late start, so a timer is left only to workers that have taken the last ones.
+        is_left = self._is_called or (is_timer and self._missed_timers >= _MISSES)
+        self.due = min(now + self._pause, self.postpone(now + at_most) if is_left else now + at_most)
+        self._timer = now + at_most if is_timer else math.inf
         self._pause = min(self._growth * self._pause, _LONGEST if now - self._active > _LONG_IDLE else _USUAL)

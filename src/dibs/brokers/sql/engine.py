@@ -226,6 +226,10 @@ class WorkerSession(Session, Protocol):
         """Tell whether any worker is idle and consumes this queue."""
         return False
 
+    def longest_rest(self, queue: str) -> float:  # noqa: ARG002
+        """Return for how many seconds the worker that `has_idle_worker` has found may ignore a wake-up."""
+        return 0.0
+
     def exchange(self, request: Exchange) -> Sequence[Delivery] | None:  # noqa: ARG002
         """The fast path: settle, poll and claim in one transaction, and become idle if room is left.
 

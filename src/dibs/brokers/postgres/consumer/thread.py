@@ -319,8 +319,7 @@ class ConsumerThread:
             self._polling.miss(consumer.fewest_workers, backs_off=parked.backs_off, has_lost=parked.has_lost)
         if len(claimed) < room:
             timeout = consumer.timeout()
-            is_shared = parked.has_lost or timeout >= consumer.until_due()
-            self._polling.plan(timeout, is_shared=is_shared and not parked.backs_off)
+            self._polling.plan(timeout, is_timer=timeout >= consumer.until_due() and not parked.backs_off)
 
     def _keep_lease(self) -> None:
         if self._session.heartbeat():

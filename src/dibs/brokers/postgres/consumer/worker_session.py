@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections import Counter
 from collections.abc import Collection, Sequence
 
 from dibs.brokers.postgres import session, wakeups
@@ -25,7 +26,7 @@ _ANNOUNCE_EVERY = 0.01
 #: Seconds that a statement waits for a lock. No heartbeat is sent meanwhile.
 _LOCK_TIMEOUT = 2.0
 #: Seconds between two readings of the other workers' statuses. It grows with every `_SURVEYED` of them.
-_SURVEY_EVERY, _SURVEYED = 0.2, 8
+_SURVEY_EVERY, _SURVEYED = 0.2, 16
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = f"SELECT seq, receipt FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
@@ -62,6 +63,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         self._queues = {wakeups.WORK + queue: queue for queue in queues}
         self._next_announcement = self._next_survey = 0.0
         self._served_with_room: set[str] = set()
+        self._served = Counter[str]()
         self._depths = PostgresDepths(self)
         self.id = self.lease.identity.id
         self.is_open = True
@@ -118,10 +120,14 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
     def has_idle_worker(self, queue: str) -> bool:
         """See `WorkerSession.has_idle_worker`. The answer can be a second old, and more in a large fleet."""
         if (now := time.monotonic()) >= self._next_survey:
-            others = session.queues_with_room(self._connection, self.id)
-            self._served_with_room = set[str]().union(*others)
+            others = session.survey(self._connection, self.id)
+            self._served_with_room = {name for queues, has_room in others if has_room for name in queues}
+            self._served = Counter(name for queues, _ in others for name in queues)
             self._next_survey = now + _SURVEY_EVERY * (1 + len(others) // _SURVEYED)
         return queue in self._served_with_room
+
+    def longest_rest(self, queue: str) -> float:
+        return wakeups.longest_rest(self._served[queue])
 
     def announce_ends(self) -> None:
         """Queue a notification for the callers that wait for results. It wakes every listener, so it is rare."""

@@ -282,8 +282,8 @@ class SqlConsumer:
             # Before the wake-ups, after which these workers no longer count as idle.
             own = self._claimer.queues
             rivals = [queue for queue in recorded.blocked if queue not in own and session.has_idle_worker(queue)]
-        if rivals:
-            self._claimer.parked.yield_to(rivals)
+        for queue in rivals:
+            self._claimer.parked.yield_to(queue, session.longest_rest(queue))
         if changing.changes.uncounted:
             session.count_depths(changing.changes.uncounted)
         if changing.changes.cancel_backlogs:

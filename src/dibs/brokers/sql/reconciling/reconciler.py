@@ -186,9 +186,10 @@ class SqlReconciler:
             if version == self._version:
                 return
             plan = self._draft(version)
-            must_write = plan.changed or plan.holds or passes.has_holds(session.connection, session.id)
+            is_alike = set(plan.workers.precedence.kinds) == set(self._roster.precedence.kinds)
+            must_lock = not is_alike or plan.changed or plan.holds or passes.has_holds(session.connection, session.id)
         # A worker that is like the others changes no row, and all of them would queue for the lock.
-        self._adopt(self._store_plan() if must_write else plan)
+        self._adopt(self._store_plan() if must_lock else plan)
 
     def _draft(self, version: str) -> _Plan:
         """Find the passes that the present workers require. `version` must be read first."""
