@@ -121,7 +121,8 @@ def test_the_last_holder_leaves_a_key_to_an_older_job_of_an_idle_worker_for_a_mo
     shop.end(running)
 
     assert shop.starts_nothing()
-    monkeypatch.undo()
+    later = shop.consumer._jobs.now() + 3_600_000
+    monkeypatch.setattr(type(shop.consumer._jobs), "now", lambda _: later)
     assert shop.start(newer)
 
 
