@@ -60,6 +60,10 @@ class Tree:
         """The end of what the processes printed, on one line."""
         return " / ".join(self._log.read_text(errors="replace").strip().splitlines()[-3:])[-400:]
 
+    def count_in_output(self, text: str) -> int:
+        """Return how often the processes have printed this text."""
+        return self._log.read_text(errors="replace").count(text)
+
     def members(self) -> set[int]:
         """Return the pids of all living processes of the tree: told by descent, or by a mark in the environment."""
         parents = dict(_parents())
