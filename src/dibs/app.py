@@ -42,7 +42,7 @@ from dibs.model.names import check_id, check_queue_name
 from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.outcome import FannedOut, Outcome
 from dibs.process.deadlines import within
-from dibs.process.threads import in_timed_thread
+from dibs.process.threads import in_thread, in_timed_thread
 from dibs.schedules.rules import Cron, Every
 from dibs.task import AnyTask, Task, TaskDecorator, make_task
 from dibs.text import migration_hints, notices
@@ -310,7 +310,7 @@ class Dibs:
         return hook
 
     def on_stop(self, hook: F) -> F:
-        """Run `hook`, sync or `async`, in each executor after its last job."""
+        """Run `hook`, sync or `async`, in each executor after its last job. A killed executor does not run it."""
         self._hooks.on_stop.append(self._accept_hook(hook))
         return hook
 
@@ -445,6 +445,11 @@ class Dibs:
             force_setattr(call, "_stored_in", call.message.id)
         return jobs
 
+    async def aenqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
+        """Enqueue many calls in one batch, without blocking the event loop. See `enqueue_many`."""
+        calls, _ = check_calls(prepared)  # a generator may use the caller's objects, which belong to this thread
+        return await in_thread(notices.from_here(self.enqueue_many), calls)
+
     def enqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Enqueue jobs inside your own database transaction, so that they exist only if it commits.
 
@@ -482,7 +487,7 @@ class Dibs:
         """
         from dibs.process.lending import lend  # noqa: PLC0415 -- keeps `import dibs` light
 
-        calls = list(prepared)  # a generator may use the caller's objects, which belong to this thread
+        calls, _ = check_calls(prepared)  # a generator may use the caller's objects, which belong to this thread
         return await lend(connection, notices.from_here(lambda lent: self.enqueue_in(lent, calls)))
 
     def send(
@@ -542,7 +547,7 @@ class Dibs:
             queue_order: "strict" takes a job of a queue only when the `queues` before it have none ready.
             processes: the number of executors.
             slots: how many jobs each executor runs at a time.
-            grace: seconds that running jobs get when the block ends. Unfinished jobs are then requeued.
+            grace: seconds that running jobs get when the block ends. Unfinished jobs are then killed and requeued.
             max_memory, max_jobs: replace an executor that uses this many MB, or has run this many jobs.
             metrics: serve `/metrics`, `/healthz` and `/readyz` at `"[HOST:]PORT"`.
             log: the format of the worker's log on standard error.
@@ -589,18 +594,31 @@ class Dibs:
         running event loop, the jobs run in another thread. Outside tests, a failure is printed unless your own
         logging takes it.
         """
-        from dibs.execution.drain import drain  # noqa: PLC0415 -- a producer does not need asyncio
+        from dibs.execution.caller_loop import find_caller_loop  # noqa: PLC0415 -- a producer does not need asyncio
+        from dibs.execution.drain import drain  # noqa: PLC0415
 
         outcomes: list[Outcome] = []
         drained = frozenset[str]()
         while self.declared() and not (queues := self._app_state.queues.in_use(self.broker)) <= drained:
             catalog = self.schedules._pack_catalog()  # noqa: SLF001
-            gating = self._app_state.gating
-            outcomes += drain(self.broker, sorted(queues), make_runner(self), self._hooks, gating, catalog=catalog)
+            gating, caller = self._app_state.gating, find_caller_loop()
+            outcomes += drain(
+                self.broker, sorted(queues), make_runner(self), self._hooks, gating, catalog=catalog, caller=caller
+            )
             if not self._app_state.queues.families:  # otherwise a job may have used a new queue of a family
                 break
             drained = queues
         return outcomes
+
+    async def adrain(self) -> list[Outcome]:
+        """Do as `drain`, with async tasks and the start and stop hooks on the caller's event loop.
+
+        Sync tasks run in another thread. Jobs do not see the caller's context variables. Cancelling the call requeues
+        a running async job, and waits for a running sync one.
+        """
+        from dibs.execution.caller_loop import on_this_loop  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return await on_this_loop(self.drain)
 
     # Results and operations
 

@@ -460,7 +460,12 @@ def check_calls(prepared: Iterable[Prepared[Any]]) -> tuple[list[Prepared[Any]],
 
     Raises:
         UsageError: an item is not a prepared call, but a task or a job, for example.
+        TypeError: the calls are not iterable.
     """
+    if isinstance(prepared, Prepared):
+        raise TypeError("Pass the prepared call in a list: [task.prepare(...)].")
+    if hasattr(prepared, "__aiter__") and not hasattr(prepared, "__iter__"):
+        raise TypeError("Collect the prepared calls in a list first: [call async for call in calls].")
     calls = check_batch(prepared, "calls")
     try:
         return calls, any([call._inputs for call in calls])  # noqa: C419, SLF001 -- it must check them all

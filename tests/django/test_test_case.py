@@ -33,6 +33,7 @@ class Tests(TestCase):
                 first.cancel()
             with suppress(KeyError), transaction.atomic():
                 double.enqueue(4)
+                async_to_sync(app.aenqueue_many)([double.prepare(5)])
                 raise KeyError
             assert (self.numbers(), first.status()) == ([1], "ready")
         assert (self.numbers(), first.status()) == ([1, 2, 3], "cancelled")

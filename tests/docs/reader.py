@@ -72,6 +72,7 @@ class Reader:
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("DIBS_")} | {
             "DIBS_URL": f"sqlite:///{directory / 'dibs.db'}",
             "PATH": f"{Path(python).parent}:{os.environ['PATH']}",
+            "PYTEST_ADDOPTS": "-p no:asyncio",  # that plugin warns in a project that does not configure it
             "PYTHONPATH": str(directory),
             "PYTHONWARNINGS": "error",
         }

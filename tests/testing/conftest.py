@@ -16,6 +16,11 @@ def no_other_apps(monkeypatch, tmp_path):
 
 
 @pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
+@pytest.fixture
 def sandbox():
     with Sandbox() as opened:
         opened.now = datetime(2024, 1, 1, tzinfo=UTC)

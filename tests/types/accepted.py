@@ -93,6 +93,7 @@ print_it(Message(body=b"", queue="task_queue", id="1"))
 
 async def handler() -> None:
     assert_type(await resize.aenqueue("a.png"), Job[str])
+    assert_type(await app.aenqueue_many([resize.prepare("a.png")]), list[Job[str]])
     assert_type(await welcome(1), bytes)
     assert_type(await job.aresult(timeout=1), str)
     assert_type(await job.astatus(), Literal["pending", "delayed", "ready", "running", "done", "dead", "cancelled"])

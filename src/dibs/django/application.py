@@ -163,9 +163,9 @@ class DjangoApp(Dibs):
         self._prepare_broker()
         if (transaction := self.transactions.open()) is None:
             return super().enqueue_many(prepared)
-        calls = list(prepared)
+        calls, has_flows = check_calls(prepared)
         members = calls
-        if check_calls(calls)[1]:
+        if has_flows:
             from dibs.flows.graph import CallGraph  # noqa: PLC0415 -- only flows need it
 
             members = CallGraph(calls).members  # which refuses a bad flow before the commit
@@ -180,6 +180,12 @@ class DjangoApp(Dibs):
         transaction.defer_reported(
             lambda: context.run(self._enqueue_committed, calls, jobs), lambda: self._report_lost(jobs), ids=ids
         )
+        return jobs
+
+    async def aenqueue_many(self, prepared: Iterable[Prepared[Any]]) -> list[Job[Any]]:
+        """Call `enqueue_many` on the thread that has Django's transaction."""
+        calls, _ = check_calls(prepared)
+        jobs: list[Job[Any]] = await self.transactions.in_thread(lambda: self.enqueue_many(calls))
         return jobs
 
     def _claim_queues(self) -> None:

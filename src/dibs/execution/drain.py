@@ -8,9 +8,9 @@ import logging
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from contextvars import Context, copy_context
 from queue import SimpleQueue
 from threading import Event
@@ -21,6 +21,8 @@ from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.brokers.reconciling import MergeGuard, with_tasks
 from dibs.client.gating import Gating
 from dibs.errors import UsageError
+from dibs.execution.caller_loop import CALLER_LOOP, CallerLoop, DrainCancelled
+from dibs.execution.drain_watch import OPEN_ON_THIS_LOOP, USE_ADRAIN, DrainWatch
 from dibs.execution.exits import exit_child, is_from_signal
 from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
@@ -52,25 +54,27 @@ _SAME_INTERRUPTIONS, _SAME_SNOOZES = 100, 1_000
 _MOST_RERUNS = 10_000
 #: Seconds between two checks for a batch, and the longest wait for one.
 _BATCH_POLL, _BATCH_TIMEOUT = 0.01, 10.0
-
-
-class _Interrupting(Unwatched):
-    """The watch for `Sandbox.interrupts`."""
-
-    def save(self, header: Callable[[], str] | None) -> bool:
-        """Interrupt the job if a value has changed."""
-        return header is not None
+#: The exceptions that end a drain, instead of failing its job.
+_PASSING = (KeyboardInterrupt, DrainCancelled)
 
 
 def drain(
-    broker: Broker, queues: Sequence[str], runner: Runner, hooks: Hooks, gating: Gating, *, catalog: bytes = b""
+    broker: Broker,
+    queues: Sequence[str],
+    runner: Runner,
+    hooks: Hooks,
+    gating: Gating,
+    *,
+    catalog: bytes = b"",
+    caller: CallerLoop | None = None,
 ) -> list[Outcome]:
     """Run the ready jobs of these queues and return their outcomes. See `Dibs.drain`.
 
     With a `catalog`, the waiting jobs are reconciled too. A sandbox needs none, because its code does not change.
+    Coroutines run on the loop of `caller`, or else on a new one.
     """
     stop = Event()
-    work = functools.partial(_drain, broker, queues, runner, hooks, gating, catalog=catalog, stop=stop)
+    work = functools.partial(_drain, broker, queues, runner, hooks, gating, catalog=catalog, caller=caller, stop=stop)
     if not _has_running_loop():
         return work()
     if has_green_threads():
@@ -106,6 +110,7 @@ def _drain(
     gating: Gating,
     *,
     catalog: bytes,
+    caller: CallerLoop | None,
     stop: Event,
 ) -> list[Outcome]:
     lifespan = Lifespan(hooks.on_start, hooks.on_stop)
@@ -120,19 +125,22 @@ def _drain(
         return consumer, opened.enter_context(closing(DrainReconciling(consumer, runner, registration)))
 
     context = copy_context()  # each job gets a copy, with the variables that the start hooks set
-    with opened, asyncio.Runner() as loop:
+    with opened, asyncio.Runner() as own_loop:  # in any case, sync tasks get it from `asyncio.get_event_loop()`
         consumer, reconciling = connect()
-        loop.run(lifespan.start(), context=context)
+        loop = caller or _OwnLoop(own_loop)
         outcomes = []
         reruns = Reruns()
         expected: set[str] = set()
-        try:
+        with loop.running_hooks(lifespan, context):
             while not stop.is_set():
+                if caller is not None:
+                    caller.raise_if_cancelled()
                 if reconciling is not None and not broker.capabilities.pushes_deliveries:
                     reconciling.catch_up()
                 if delivery := _next(broker, consumer, queues, reconciling):
-                    watch = _new_watch(broker)
-                    message, outcome = _run(runner, hooks, loop, context, consumer, delivery=delivery, watch=watch)
+                    watch, own = _new_watch(broker, caller), context.copy()
+                    own.run(CALLER_LOOP.set, caller)
+                    message, outcome = _run(runner, hooks, loop, own, consumer, delivery=delivery, watch=watch)
                     _report(broker, message, outcome)
                     reruns.count(message, outcome)
                     outcomes.append(_comparable(outcome))
@@ -143,14 +151,12 @@ def _drain(
                     consumer, reconciling = connect()
                 else:
                     break
-        finally:
-            loop.run(lifespan.stop(), context=context)
         return outcomes
 
 
-def _new_watch(broker: Broker) -> Unwatched:
+def _new_watch(broker: Broker, caller: CallerLoop | None) -> Unwatched:
     """Return the watch for one run. Only the broker of a sandbox has `interrupts`."""
-    return _Interrupting() if getattr(broker, "interrupts", False) else Unwatched()
+    return DrainWatch(OPEN_ON_THIS_LOOP if caller else USE_ADRAIN, interrupts=getattr(broker, "interrupts", False))
 
 
 def _ready_after(outcome: Outcome) -> Sequence[Message]:
@@ -193,7 +199,7 @@ def _next(
 def _run(
     runner: Runner,
     hooks: Hooks,
-    loop: asyncio.Runner,
+    loop: CallerLoop | _OwnLoop,
     context: Context,
     consumer: Consumer,
     *,
@@ -209,14 +215,14 @@ def _run(
         elif not isinstance(begun := runner.begin(delivery.message), Call):
             outcome = begun
         elif begun.is_async:
-            outcome = _run_async(loop, begun, watch, context.copy())
+            outcome = loop.run(functools.partial(begun.arun, watch, passing=_PASSING), context)
         else:
-            outcome = context.copy().run(begun.run, watch, passing=(KeyboardInterrupt,))
+            outcome = context.run(begun.run, watch, passing=_PASSING)
         if isinstance(outcome, Dead):
             outcome = with_follow_ups(outcome, private.mark(delivery.message), hooks.on_dead)
         elif isinstance(outcome, Released):
             consumer.note([(delivery, Note(interrupted=Run(started, now_ms())))])
-    except (KeyboardInterrupt, SystemExit):
+    except (KeyboardInterrupt, SystemExit, DrainCancelled):
         consumer.note([(delivery, Note(interrupted=Run(started, now_ms())))])
         raise
     finally:
@@ -235,25 +241,39 @@ def _report(broker: Broker, message: Message, outcome: Outcome) -> None:
             print_failure(entry)
 
 
-def _run_async(loop: asyncio.Runner, call: Call, watch: Unwatched, context: Context) -> Outcome:
-    pid = PID.get()
-    running: asyncio.Task[Outcome] | None = None
+class _OwnLoop:
+    """Does as `CallerLoop`, with a loop that the draining thread runs itself."""
 
-    async def run_or_resume() -> Outcome:
-        nonlocal running
-        if running is not None:
-            return await running
-        running = asyncio.current_task()
-        return await call.arun(watch, passing=(KeyboardInterrupt,))
+    def __init__(self, runner: asyncio.Runner) -> None:
+        self._runner = runner
 
-    while True:
+    @contextmanager
+    def running_hooks(self, lifespan: Lifespan, context: Context) -> Iterator[None]:
+        self._runner.run(lifespan.start(), context=context)
         try:
-            return loop.run(run_or_resume(), context=context)
-        except SystemExit as error:  # of a task that the job started; the job gets it when the loop continues
-            if PID.get() != pid:
-                exit_child(error)
-            if is_from_signal(error):
-                raise
+            yield
+        finally:
+            self._runner.run(lifespan.stop(), context=context)
+
+    def run(self, function: Callable[[], Awaitable[Outcome]], context: Context) -> Outcome:
+        pid = PID.get()
+        running: asyncio.Task[Outcome] | None = None
+
+        async def run_or_resume() -> Outcome:
+            nonlocal running
+            if running is not None:
+                return await running
+            running = asyncio.current_task()
+            return await function()
+
+        while True:
+            try:
+                return self._runner.run(run_or_resume(), context=context)
+            except SystemExit as error:  # of a task that the job started; the job gets it when the loop continues
+                if PID.get() != pid:
+                    exit_child(error)
+                if is_from_signal(error):
+                    raise
 
 
 def _comparable(outcome: Outcome) -> Outcome:

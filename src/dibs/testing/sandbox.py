@@ -13,6 +13,7 @@ from dibs.brokers.contract import Broker
 from dibs.client.connection import CommitCallback, LazyBroker
 from dibs.client.state import state_of
 from dibs.errors import BadOption, UnknownTask, UsageError
+from dibs.execution.caller_loop import on_this_loop
 from dibs.model import message
 from dibs.model.keyring import KEYRING
 from dibs.model.message import Message
@@ -195,6 +196,10 @@ class Sandbox:
         self._worker.transactions.warn()
         return self._worker.drain()
 
+    async def adrain(self) -> list[Outcome]:
+        """Do as `drain`, on the test's event loop, so that jobs can use its connections. See `Dibs.adrain`."""
+        return await on_this_loop(self.drain)
+
     def advance(self, duration: float | dt.timedelta, *, run: bool = True) -> list[Outcome]:
         """Move the clock forward, and run each job, retry and tick at its time. Return the outcomes in order.
 
@@ -220,6 +225,10 @@ class Sandbox:
         with closing(Ticker(self._worker)) as ticker:
             ticker.poll()
         return []
+
+    async def aadvance(self, duration: float | dt.timedelta, *, run: bool = True) -> list[Outcome]:
+        """Do as `advance`, and run the jobs as `adrain` does."""
+        return await on_this_loop(lambda: self.advance(duration, run=run))
 
     def _run_until(self, end: int, ticker: Ticker) -> list[Outcome]:
         outcomes = self._worker.drain()

@@ -17,10 +17,12 @@ from dibs.app import Dibs, hooks_of, make_runner
 from dibs.client.state import state_of
 from dibs.current import RUNNING, watch_here
 from dibs.errors import UsageError
+from dibs.execution.caller_loop import find_caller_loop
 from dibs.execution.drain import drain
 from dibs.model.message import Message, now_ms
 from dibs.model.options import CHECK_AT
 from dibs.outcome import Outcome
+from dibs.process.threads import in_thread
 from dibs.testing.broker import SandboxBroker
 from dibs.testing.history import RecordedJob
 from dibs.testing.transactions import WatchedConnections
@@ -127,9 +129,9 @@ class InlineWorker:
             hooks.on_start, hooks.on_stop = [lambda: [each.set(value) for each, value in context.items()]], []
         else:
             hooks.on_start = [self._enter, *hooks.on_start, lambda: self._contexts.update({app: copy_context()})]
-            hooks.on_stop = [lambda: _wait_while(lambda: broker.count_consumers() > 1), *hooks.on_stop]
-        queues = sorted(self.queues_of(app))
-        return Context().run(drain, broker.awaiting(awaited), queues, make_runner(app), hooks, state_of(app).gating)
+            hooks.on_stop = [lambda: _wait_for_other_drains(broker), *hooks.on_stop]
+        queues, gating, caller = sorted(self.queues_of(app)), state_of(app).gating, find_caller_loop()
+        return Context().run(drain, broker.awaiting(awaited), queues, make_runner(app), hooks, gating, caller=caller)
 
     def _enter(self) -> None:
         _IS_INSIDE.set(True)
@@ -138,6 +140,12 @@ class InlineWorker:
 
 def _is_inside() -> bool:
     return _IS_INSIDE.get() or watch_here() is not None  # `app.drain()` runs jobs too
+
+
+async def _wait_for_other_drains(broker: SandboxBroker) -> None:
+    """Their jobs may need the loop on which this waits."""
+    if broker.count_consumers() > 1:
+        await in_thread(_wait_while, lambda: broker.count_consumers() > 1)
 
 
 def _wait_while(condition: Callable[[], bool]) -> None:

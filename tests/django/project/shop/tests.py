@@ -23,8 +23,10 @@ class OrderTests(TestCase):
         app.drain()
         jobs += [await count.aenqueue(), await acount.aenqueue()]
         await sync_to_async(app.drain)()
+        jobs += await app.aenqueue_many([count.prepare(), acount.prepare()])
+        await app.adrain()
 
-        assert [job.result(0) for job in jobs] == [1, 1, 1, 1]
+        assert [job.result(0) for job in jobs] == [1] * 6
 
     def test_no_real_worker_starts(self):
         with app.worker(), self.assertRaisesMessage(CommandError, "real queue"):

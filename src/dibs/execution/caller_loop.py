@@ -1,0 +1,145 @@
+"""`adrain`: a drain runs on a thread, and its coroutines run on the event loop that awaits it.
+
+    outcomes = await on_this_loop(app.drain)
+
+Cancelling the call cancels the running coroutines. It ends only after the running sync job and the stop hooks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import contextmanager, suppress
+from contextvars import Context, ContextVar
+from typing import Any, TypeVar
+
+from dibs.execution.lifespan import Lifespan
+from dibs.process.threads import resolve, wrap_future
+
+T = TypeVar("T")
+
+#: Set on the thread of `on_this_loop`, and in its jobs. In a sandbox, a job that waits for a result starts a drain.
+CALLER_LOOP: ContextVar[CallerLoop | None] = ContextVar("dibs-caller-loop", default=None)
+#: Seconds between two checks whether the loop was closed under a waiting thread.
+_POLL = 0.1
+
+
+class DrainCancelled(asyncio.CancelledError):
+    """Ends the drains of a cancelled call. Like Ctrl-C, it costs a job no attempt."""
+
+
+async def on_this_loop(function: Callable[[], T]) -> T:
+    """Call a function that drains, on a new thread and without the caller's context variables."""
+    caller, context = CallerLoop(), Context()
+    context.run(CALLER_LOOP.set, caller)
+    result: Future[T] = Future()
+    thread = threading.Thread(target=context.run, args=(resolve, result, function), name="dibs-drain", daemon=True)
+    ended = wrap_future(result)
+    thread.start()
+    try:
+        await asyncio.wait([ended])
+    except asyncio.CancelledError:
+        await caller.cancel(ended)
+        if ended.exception() is None or isinstance(ended.exception(), DrainCancelled):
+            raise
+    finally:
+        caller.is_awaited = False
+        if ended.done():
+            thread.join()
+    return ended.result()
+
+
+def find_caller_loop() -> CallerLoop | None:
+    """Return the loop for a drain that starts here. None outside `adrain`, and in a call that blocks that loop."""
+    caller = CALLER_LOOP.get()
+    return caller if caller and caller.is_awaited and caller.thread != threading.get_native_id() else None
+
+
+class CallerLoop:
+    """Create and cancel it on the loop. The draining threads call the other methods."""
+
+    def __init__(self) -> None:
+        self.thread = threading.get_native_id()
+        self.is_awaited = True
+        self._loop = asyncio.get_running_loop()
+        self._is_cancelled = False
+        self._tasks: set[asyncio.Task[Any]] = set()
+        #: The tasks that have run their start hooks, and must still run the stop hooks.
+        self._spared: set[object] = set()
+
+    @contextmanager
+    def running_hooks(self, lifespan: Lifespan, context: Context) -> Iterator[None]:
+        """Run the start and stop hooks around the block. They share one task, as AnyIO's cancel scopes require."""
+        started: Future[None] = Future()
+        left: Future[None] = Future()
+
+        async def run_hooks() -> None:
+            await lifespan.start()
+            self._spared.add(asyncio.current_task())
+            started.set_result(None)
+            await _outlast(wrap_future(left))
+            await lifespan.stop()
+
+        stopped = self._submit(run_hooks, context)
+        self._wait(started, stopped)
+        try:
+            yield
+        finally:
+            left.set_result(None)
+            self._wait(stopped)
+
+    def run(self, function: Callable[[], Coroutine[Any, Any, T]], context: Context) -> T:
+        """Run a coroutine function in a task of its own, and return its result."""
+        return self._wait(self._submit(function, context))
+
+    def raise_if_cancelled(self) -> None:
+        """Raise `DrainCancelled` if no further job may start."""
+        if self._is_cancelled or self._loop.is_closed():
+            raise DrainCancelled
+
+    async def cancel(self, ended: asyncio.Future[Any]) -> None:
+        """Cancel the jobs and start hooks. Then wait for `ended`, and for the drains that jobs have started."""
+        self._is_cancelled = True
+        for task in self._tasks - self._spared:
+            task.cancel()
+        for each in (ended, *self._tasks):
+            await _outlast(each)
+
+    def _submit(self, function: Callable[[], Coroutine[Any, Any, T]], context: Context) -> Future[T]:
+        result: Future[T] = Future()
+
+        def start() -> None:
+            try:
+                self.raise_if_cancelled()
+                task = self._loop.create_task(function(), context=context)
+            except BaseException as error:  # noqa: BLE001 -- also of a task factory; the waiting thread raises it
+                result.set_exception(error)
+                return
+            self._tasks.add(task)
+            task.add_done_callback(finish)
+
+        def finish(task: asyncio.Task[T]) -> None:
+            self._tasks.discard(task)
+            self._spared.discard(task)
+            if task.cancelled():
+                result.set_exception(DrainCancelled())
+            else:
+                resolve(result, task.result)
+
+        self._loop.call_soon_threadsafe(start)
+        return result
+
+    def _wait(self, *futures: Future[T]) -> T:
+        while not self._loop.is_closed():
+            for done in wait(futures, _POLL, FIRST_COMPLETED).done:
+                return done.result()
+        raise DrainCancelled
+
+
+async def _outlast(future: asyncio.Future[Any]) -> None:
+    """Wait for a future in spite of cancellations. AnyIO repeats one until its scope is left."""
+    while not future.done():
+        with suppress(asyncio.CancelledError):
+            await asyncio.wait([future])

@@ -1,0 +1,47 @@
+"""Watches one run of a drain: interrupts it for `Sandbox.interrupts`, and explains an error about its event loop.
+
+Such errors have no codes, so their words select the note. A note never changes the outcome of a job.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable
+
+from dibs.execution.hooks import add_note
+from dibs.execution.run import Unwatched
+
+#: The words of asyncio, of uvloop and of aiohttp.
+_LOOP_WORDS = (
+    "different loop",
+    "different event loop",
+    "Event loop is closed",
+    "the handler is closed",
+    "should be used inside a task",
+)
+USE_ADRAIN = (
+    "drain(), advance() and eager mode use a new event loop each time. To share connections with an async test, "
+    "await adrain() or aadvance() instead."
+)
+OPEN_ON_THIS_LOOP = (
+    "The job used a connection of another event loop, such as that of an earlier test or of TestClient. Open it in "
+    "an async fixture of this test, or in an on_start hook."
+)
+
+
+class DrainWatch(Unwatched):
+    """See `Watch`. `advice` is the note for a job that has met another or a closed loop."""
+
+    def __init__(self, advice: str, *, interrupts: bool) -> None:
+        self._advice = advice
+        self._interrupts = interrupts
+
+    def save(self, header: Callable[[], str] | None) -> bool:
+        """Interrupt the job if a value has changed."""
+        return self._interrupts and header is not None
+
+    def explain(self, error: BaseException) -> None:
+        """Add the advice, also if a library has wrapped the loop's error in its own."""
+        text = "".join(traceback.format_exception(error, limit=0))
+        if any(words in text for words in _LOOP_WORDS):
+            add_note(error, self._advice)
