@@ -9,7 +9,7 @@ import pytest
 import dibs
 from dibs.brokers import connect, read
 from dibs.brokers.schemes import SCHEMES, Scheme
-from dibs.brokers.url import relative_to, scheme_of
+from dibs.brokers.url import parse, relative_to, scheme_of
 from dibs.errors import BadURL
 from dibs.model.url import mask
 
@@ -114,3 +114,16 @@ def test_a_row_agrees_with_the_capabilities_of_its_broker(url, tmp_path, monkeyp
 )
 def test_only_a_relative_file_moves_into_a_folder(url, expected):
     assert relative_to(url, b"/a b") == expected
+
+
+@pytest.mark.parametrize("driver", ["aiosqlite", "pysqlite"])
+def test_a_driver_of_sqlalchemy_names_the_same_sqlite_file(driver):
+    url, plain = f"sqlite+{driver}:///shop.db?share=1", "sqlite:///shop.db?share=1"
+
+    assert parse(url) == parse(plain)
+    assert parse(relative_to(url, b"/srv")) == parse(relative_to(plain, b"/srv"))
+
+
+def test_a_driver_that_encrypts_is_not_ignored():
+    with pytest.raises(BadURL, match="Use sqlite:///file"):
+        parse("sqlite+pysqlcipher:///shop.db")

@@ -61,9 +61,10 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
 
     #: The server's default port. 0: the broker has no server.
     port: int = 0
-    #: libpq's rules apply: the host is optional, and a '+' in an option is not a blank. A `+driver` after the scheme,
-    #: as SQLAlchemy writes it, is ignored.
+    #: libpq's rules apply: the host is optional, and a '+' in an option is not a blank.
     is_libpq: bool = False
+    #: A pattern for the `+driver` that SQLAlchemy writes after the scheme. It is ignored.
+    suffix: str = ""
     #: The URL's path is a file on this machine. A relative one depends on the working directory.
     is_file: bool = False
     #: Other processes can reach the broker. Unlike `Capabilities.is_shared`, this needs no connection.
@@ -143,6 +144,7 @@ _POSTGRES = Scheme(
     write_schema=_write_postgres_schema,
     port=5432,
     is_libpq=True,
+    suffix=r"(?s:.*)",
     is_database=True,
 )
 _AMQP_OPTIONS = frozenset({"heartbeat", "index", "ledger", "ledger_age", "ledger_bytes"})
@@ -168,6 +170,7 @@ SCHEMES: Mapping[str, Scheme] = {
         examples=("sqlite:///file.db", "sqlite:////absolute/file.db"),
         options=frozenset({"unsafe_fs", "share"}),
         is_file=True,
+        suffix=r"(?:\+aiosqlite|\+pysqlite)?",  # other drivers encrypt the file, or use a server
         is_database=True,
     ),
     "postgresql": _POSTGRES,

@@ -69,7 +69,7 @@ def relative_to(url: str, folder: bytes) -> str:
     """Put `folder` before the path if the URL names a file by a relative path. The URL is not checked."""
     from urllib.parse import quote  # noqa: PLC0415
 
-    names = "|".join(name for name, scheme in SCHEMES.items() if scheme.is_file)
+    names = "|".join(name + scheme.suffix for name, scheme in SCHEMES.items() if scheme.is_file)
     start = re.match(rf"(?i)\W*(?:{names}):///(?=[^/:?])", url)
     if start is None or _has_drive(_unquote(path := url[start.end() :])):
         return url
@@ -106,7 +106,7 @@ def parse(url: str) -> Address:
     name = name.lower()
     if not separator:
         raise BadURL(f"A broker URL must begin with a scheme, as in {_list_examples()}; this one has none.")
-    if (bare := name.partition("+")[0]) in SCHEMES and SCHEMES[bare].is_libpq:
+    if (bare := name.partition("+")[0]) in SCHEMES and re.fullmatch(SCHEMES[bare].suffix, name[len(bare) :]):
         name = bare
     if (scheme := SCHEMES.get(name)) is None:
         shown = f"scheme {name!r}" if re.fullmatch(r"[a-z0-9+.-]{1,20}", name) else "scheme"

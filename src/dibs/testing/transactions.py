@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.brokers.postgres.caller.kind import is_postgres
 from dibs.brokers.sqlite import caller_transaction
+from dibs.process.lending import Lent
+from dibs.testing.async_sqlite import join_aiosqlite
 from dibs.testing.django_blocks import DjangoBlocks, is_in_test_case
 from dibs.testing.sqlalchemy_blocks import SqlAlchemyBlocks
 from dibs.text import notices
@@ -42,6 +44,8 @@ class WatchedConnections:
         self._held: list[Callable[[], bool]] = []
         self._has_warned = False
         self._tracers: dict[sqlite3.Connection, _Tracer] = {}
+        #: By connection of aiosqlite. Their callbacks stay, because only a coroutine could remove them.
+        self._async_tracers: dict[object, _Tracer] = {}
         self._listener: CommitListener | None = None
         self._committed: deque[Action] = deque()
         self._lock = threading.RLock()
@@ -74,6 +78,8 @@ class WatchedConnections:
             self._held.append(is_waiting)
 
     def _on_real_commit(self, given: object, action: Action) -> None:
+        if isinstance(given, Lent) and given.wait(lambda: self._trace_aiosqlite(given.value, action)):
+            return
         if is_postgres(given):
             self._listen().add(given, action)
             return
@@ -81,12 +87,22 @@ class WatchedConnections:
         caller_transaction.join_transaction(connection, connection.cursor())
         if connection not in self._tracers:
             self._tracers[connection] = _Tracer(connection, self._committed)
+            connection.set_trace_callback(self._tracers[connection].trace)
         self._tracers[connection].add(action)
+
+    async def _trace_aiosqlite(self, given: object, action: Action) -> bool:
+        connection = await join_aiosqlite(given)
+        if connection is None:
+            return False
+        tracer = self._async_tracers.setdefault(connection, _Tracer(connection, self._committed))
+        await connection.set_trace_callback(tracer.trace)
+        tracer.add(action)
+        return True
 
     def flush(self) -> bool:
         """Run the actions of committed transactions, and return whether there were any."""
         with self._lock:
-            for tracer in list(self._tracers.values()):
+            for tracer in [*self._tracers.values(), *self._async_tracers.values()]:
                 tracer.check_end()
             if self._listener is not None:
                 self._listener.poll()
@@ -134,7 +150,6 @@ class _Tracer:
         #: The open savepoints, innermost first, each with the number of actions before it.
         self._savepoints: list[tuple[str, int]] = []
         self._is_committing = False
-        connection.set_trace_callback(self._trace)
 
     def add(self, action: Action) -> None:
         with self._lock:
@@ -144,14 +159,14 @@ class _Tracer:
     def check_end(self) -> None:
         """If the transaction has ended, commit or discard its actions according to its last statement."""
         with self._lock:
-            with suppress(sqlite3.ProgrammingError):  # closed
+            with suppress(sqlite3.ProgrammingError, ValueError):  # closed; aiosqlite raises the second
                 if self._connection.in_transaction:
                     return
             if self._is_committing:
                 self._committed.extend(self._pending)
             self._pending, self._savepoints = [], []
 
-    def _trace(self, statement: str) -> None:
+    def trace(self, statement: str) -> None:
         if statement.startswith("-- ") and "\n" not in statement:  # SQLite's own, as when FTS writes at a commit
             return
         words = re.findall(r"\w+", re.sub(r"(?s)--[^\n]*|/\*.*?\*/", " ", statement).lower())

@@ -34,17 +34,16 @@ def unwrap(given: Any) -> sqlite3.Connection:
     """Return the `sqlite3` connection behind that of SQLAlchemy or Django, or `given` if it is one itself."""
     if isinstance(given, Lent):
         raise BadOption(
-            "aenqueue_in needs a PostgreSQL broker. On SQLite, call enqueue_in with a sqlite3 connection."
+            "aenqueue_in needs a PostgreSQL broker. This app's is SQLite, which dibs cannot write through an "
+            "asynchronous driver such as aiosqlite. Await aenqueue after the commit, or call enqueue_in with a "
+            "synchronous connection."
         )
     found = given.connection if getattr(given, "vendor", None) == "sqlite" else given
     if not hasattr(found, "stream"):  # only the asyncio classes have it
         if hasattr(found, "get_bind"):
             found = found.connection()
         if hasattr(found, "exec_driver_sql"):
-            if not found.in_transaction():
-                found.begin()  # otherwise its commit() does nothing, and the jobs are lost
-            _keep_open(found)
-            found = found.connection.dbapi_connection
+            found = join_sqlalchemy(found).dbapi_connection
     if not isinstance(getattr(found, "in_transaction", None), bool):
         raise UsageError(
             "enqueue_in needs a sqlite3 connection, or a synchronous SQLAlchemy session or connection that uses "
@@ -52,6 +51,14 @@ def unwrap(given: Any) -> sqlite3.Connection:
         )
     connection: sqlite3.Connection = found
     return connection
+
+
+def join_sqlalchemy(connection: Any) -> Any:
+    """Begin the transaction of a SQLAlchemy connection if necessary, and return its connection from the pool."""
+    if not connection.in_transaction():
+        connection.begin()  # otherwise its commit() does nothing, and the jobs are lost
+    _keep_open(connection)
+    return connection.connection
 
 
 def _keep_open(connection: Any) -> None:
@@ -183,6 +190,14 @@ def _all_or_nothing(cursor: sqlite3.Cursor) -> Iterator[None]:
 
 def join_transaction(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> bool:
     """Begin a transaction where the module would do so by itself; tell whether that was needed."""
+    is_needed = needs_begin(connection)
+    if is_needed:
+        cursor.execute("BEGIN IMMEDIATE")
+    return is_needed
+
+
+def needs_begin(connection: sqlite3.Connection) -> bool:
+    """Tell whether no transaction is open. Raise `UsageError` if the program would not commit a new one."""
     if connection.in_transaction:
         return False
     if connection.isolation_level is None or getattr(connection, "autocommit", False) is True:
@@ -190,5 +205,4 @@ def join_transaction(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> 
             "The connection is in autocommit mode and has no open transaction for the jobs to join. Execute "
             "BEGIN first."
         )
-    cursor.execute("BEGIN IMMEDIATE")
     return True

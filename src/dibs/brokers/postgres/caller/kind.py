@@ -9,7 +9,7 @@ from dibs.process.lending import Lent
 
 def is_postgres(given: Any) -> bool:
     """Tell whether an argument of `enqueue_in` or `aenqueue_in` leads to PostgreSQL."""
-    if isinstance(given, Lent) or hasattr(given, "stream"):  # SQLite has no asynchronous form
+    if isinstance(given, Lent) or hasattr(given, "stream"):  # `adopt` refuses other asynchronous ones
         return True
     if hasattr(given, "get_bind"):
         given = given.connection()
