@@ -9,6 +9,7 @@ from starlette.routing import Mount
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from dibs.dashboard import dashboard
+from dibs.outcome import Dead
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import Scene, busy
 from tests.dashboard.serving import serving
@@ -71,3 +72,30 @@ def test_an_application_that_is_no_framework_sends_what_is_below_a_path(scene: S
 
     assert (page.status_code, style.status_code, other.status_code) == (200, 200, 404)
     assert 'href="/dibs/jobs"' in page.text
+
+
+def test_its_streams_end_and_the_page_stays_live_and_undisturbed(browser, scene, monkeypatch) -> None:
+    monkeypatch.setattr("dibs.dashboard.mount._STREAM_LIFETIME", 0.1)
+    busy(scene)
+
+    with serving(dashboard(scene.app, is_guarded=True)) as url, eye(browser) as tab:
+        page = tab.open(f"{url}/dead")
+        tab.wait_live()
+        page.locator("input[name=letter]").first.check()
+        page.locator("#find").fill("typed")
+        selected = page.evaluate("""() => {
+            window.states = new Set();
+            new MutationObserver(() => states.add(live.dataset.state)).observe(live, { attributes: true });
+            getSelection().selectAllChildren(document.querySelector("td.error"));
+            return String(getSelection());
+        }""")
+        for _ in range(3):
+            page.wait_for_event("request", lambda request: request.resource_type == "eventsource")
+        assert page.evaluate("String(getSelection())") == selected
+        scene.ran("hooks", Dead("failed", "late"), "shop.deliver")
+
+        expect(page.locator("[data-live=live_nav] .badge")).to_have_text("4")
+        assert page.evaluate("[...states]") == ["live"]
+        expect(page.locator("input[name=letter]:checked")).to_have_count(1)
+        expect(page.locator("#find")).to_have_value("typed")
+        tab.check()

@@ -263,3 +263,21 @@ def test_news_with_lines_and_markup_are_one_event() -> None:
     assert sent.endswith(b"}\n\n")
     assert sent.count(b"\n") == 3
     assert encode(None) == b": still here\n\n"
+
+
+def test_successive_streams_share_one_rendering_and_end_with_their_loop(monkeypatch) -> None:
+    for name in ("_PERIOD", "_TIMEOUT", "_LINGER"):
+        monkeypatch.setattr(module, name, 600.0)
+    looks, watches = Looks(), []
+
+    async def story(watch: Broadcaster) -> None:
+        watches.append(watch)
+        watch.stream_lifetime, updates = 0.01, 0
+        while updates < 3:
+            events = [event async for event in module.stream(watch, VIEW)]
+            updates += encode(PageUpdate(looks.regions)) in events
+            assert events[-1] == b"event: poll\ndata: 0\n\n"
+
+    watched(looks, story)
+
+    assert (looks.count, watches[0].is_idle) == (1, True)

@@ -12,6 +12,9 @@ from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
 from dibs.errors import BadOption
 
+#: Seconds. A server waits for open responses before it stops or reloads, and does not tell a mounted application.
+_STREAM_LIFETIME = 3.0
+
 
 def dashboard(
     app: Dibs,
@@ -48,9 +51,9 @@ def dashboard(
             "authenticates users, pass is_guarded=True."
         )
     target = Target(import_path) if import_path else None
-    return make_site(
-        app, access, read_only=read_only, hide_arguments=hide_arguments, polling=polling, target=target
-    ).app
+    site = make_site(app, access, read_only=read_only, hide_arguments=hide_arguments, polling=polling, target=target)
+    site.watch.stream_lifetime = _STREAM_LIFETIME
+    return site.app
 
 
 def make_site(

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from concurrent.futures import Executor
 from typing import Any
@@ -25,6 +26,8 @@ _PERIOD, _TIMEOUT = 1.0, 5.0
 _HEARTBEAT = 15.0
 #: Seconds without an answer from the broker after which viewers get a notice.
 _SILENCE = 5.0
+#: Seconds that a view is kept for a viewer whose stream has ended, so that its next stream needs no new rendering.
+_LINGER = 2.0
 #: The most concurrent viewers.
 VIEWERS = 200
 
@@ -45,6 +48,8 @@ class _Screen:
 
     def __init__(self) -> None:
         self.viewers = 0
+        #: The viewers, and those that are about to reconnect.
+        self.holders = 0
         self.version = 0
         #: By name: the version of its last change, and its content.
         self.regions: dict[str, tuple[int, str]] = {}
@@ -73,6 +78,8 @@ class Broadcaster:
     def __init__(
         self, render: Callable[[PageView], dict[str, str]], why_late: Callable[[float], str], threads: Executor
     ) -> None:
+        #: Seconds after which a stream ends, and its page opens the next one.
+        self.stream_lifetime = math.inf
         self._render_view = render
         self._why_late = why_late
         self._threads = threads
@@ -98,23 +105,24 @@ class Broadcaster:
         """Yield the whole state, and then its changes. Yield None at intervals while nothing changes."""
         screen = self._screens.setdefault(view, _Screen())
         screen.viewers += 1
+        screen.holders += 1
         self._start()
-        version = 0
+        loop = asyncio.get_running_loop()
+        version, end = 0, loop.time() + self.stream_lifetime
         try:
-            while not self._closing.is_set():
+            while not self._closing.is_set() and loop.time() < end:
                 changed = screen.changed
                 if screen.version > version:
                     news, version = screen.since(version), screen.version
                     yield news
-                elif not await self._wait(changed):
+                elif not await self._wait(changed, min(_HEARTBEAT, end - loop.time())):
                     yield None
         finally:
             screen.viewers -= 1
-            if not screen.viewers:
-                self._screens.pop(view, None)
-            if not self._screens and self._poller is not None:
-                self._poller.cancel()
-                self._poller = None
+            if loop.time() < end:
+                self._release(view)
+            else:  # unlike a timer, a task also ends when its loop shuts down
+                loop.create_task(asyncio.sleep(_LINGER)).add_done_callback(lambda _: self._release(view))
 
     async def poll_once(self, view: PageView) -> bytes:
         """Return a whole update, and the event that tells the page to ask again. Works in any event loop."""
@@ -127,11 +135,19 @@ class Broadcaster:
             update = PageUpdate(gone=self._why_late(_SILENCE))
         return encode(update) + b"event: poll\ndata: 2000\n\n"
 
-    async def _wait(self, changed: asyncio.Event) -> bool:
-        """Wait for a change. Return False if a keep-alive is due first."""
+    def _release(self, view: PageView) -> None:
+        self._screens[view].holders -= 1
+        if not self._screens[view].holders:
+            del self._screens[view]
+        if not self._screens and self._poller is not None:
+            self._poller.cancel()
+            self._poller = None
+
+    async def _wait(self, changed: asyncio.Event, seconds: float) -> bool:
+        """Wait for a change. Return False if none comes in time."""
         waits = [asyncio.ensure_future(event.wait()) for event in (changed, self._closing)]
         try:
-            done, _ = await asyncio.wait(waits, timeout=_HEARTBEAT, return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait(waits, timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
         finally:
             for wait in waits:
                 wait.cancel()
@@ -188,9 +204,11 @@ def encode(news: PageUpdate | None) -> bytes:
 
 
 async def stream(watch: Broadcaster, view: PageView) -> AsyncIterator[bytes]:
-    """Yield a view's events until the viewer leaves."""
+    """Yield a view's events until the viewer leaves. A stream with a lifetime ends by asking for the next one."""
     yield b"retry: 1000\n\n"
     follow = watch.follow(view)
     async with contextlib.aclosing(follow):
         async for news in follow:
             yield encode(news)
+    if watch.stream_lifetime < math.inf:
+        yield b"event: poll\ndata: 0\n\n"

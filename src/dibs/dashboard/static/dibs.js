@@ -56,7 +56,7 @@
       for (const [name, html] of Object.entries(news.regions)) pending.set(name, html);
       update();
     });
-    // The server keeps no stream open. The data is the number of milliseconds until the next request.
+    // The server ends this response. The data is the number of milliseconds until the next request.
     source.addEventListener("poll", (event) => {
       disconnect();
       timer = setTimeout(connect, Number(event.data));
