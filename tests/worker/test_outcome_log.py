@@ -112,3 +112,28 @@ def test_a_blocked_handler_holds_neither_the_outcome_nor_the_next_job(project):
         assert (project.call("fine"), file.exists()) == (1, False)
         (project.folder / "go").touch()
         until(lambda: file.exists() and file.read_text() == failed.id)
+
+
+def test_handlers_for_loguru_find_a_caller_above_them(project):
+    handlers = """
+import sys, loguru
+
+class Forward(logging.Handler):
+    def __init__(self, depth):
+        super().__init__()
+        self.depth = depth
+
+    def emit(self, record):
+        sys._getframe(self.depth)
+        loguru.logger.opt(depth=self.depth).log(record.levelname, record.getMessage())
+
+loguru.logger.configure(handlers=[{"sink": HOME / "app.log"}])
+logging.basicConfig(handlers=[Forward(6), Forward(8)])
+"""
+    project.write(TASKS + handlers)
+    project.enqueue("fail")
+
+    log = project.burst()
+
+    assert "Logging error" not in log
+    assert (project.folder / "app.log").read_text().count("error=LookupError: no stock") == 2

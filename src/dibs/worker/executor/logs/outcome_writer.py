@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 import traceback
 from collections.abc import Callable, Iterator
+from typing import NoReturn
 
 from dibs.execution.outcome_log import write
 from dibs.worker.executor.greenlets import SimpleQueue, start_new_thread
@@ -13,6 +14,8 @@ from dibs.worker.frames import Frame, LogOutcome, OutcomeLogged
 #: Seconds for which new jobs wait for the handlers, once for each backlog.
 _TIMEOUT = 2.0
 _INTERVAL = 0.001
+#: Frames to put above the handlers. Those for Loguru look six or more frames up, where `Logger.error` has its caller.
+_PADDING = 8
 
 
 class OutcomeWriter:
@@ -33,7 +36,7 @@ class OutcomeWriter:
         self.pending.add(frame.number)
         self._frames.put(frame)
         if not self._has_thread:
-            start_new_thread(self._serve, ())
+            start_new_thread(self._serve, (_PADDING,))
             self._has_thread = True
 
     def delays(self) -> Iterator[float]:
@@ -41,7 +44,9 @@ class OutcomeWriter:
         while self.pending and time.monotonic() < self._deadline:
             yield _INTERVAL
 
-    def _serve(self) -> None:
+    def _serve(self, padding: int) -> NoReturn:
+        if padding:
+            self._serve(padding - 1)
         while True:
             frame = self._frames.get()
             try:
