@@ -149,3 +149,45 @@ async def visit():
     jobs, _ = run(project, WORK + more, "visit", "count", "visit", "count")
 
     assert [job.result(timeout=60) for job in jobs] == [None, 1, None, 1]
+
+
+OWN_LOOPS = """
+loops = []
+
+@task
+def set_loop():
+    asyncio.set_event_loop(asyncio.new_event_loop())
+
+@task
+def use_loop():
+    loops.append(asyncio.get_event_loop())
+    return loops[-1].run_until_complete(asyncio.sleep(0, len(set(loops))))
+
+@task
+def unset_loop():
+    asyncio.run(asyncio.sleep(0))
+
+@task
+def close_loop():
+    asyncio.get_event_loop().close()
+"""
+
+
+@pytest.mark.parametrize(
+    ("before", "counts"),
+    [
+        (["set_loop", "use_loop", "leave timer"], [1, 1, 2, 3]),
+        pytest.param(["leave timer"], [1, 2, 3], marks=pytest.mark.long),
+        pytest.param(
+            ["fetch", "set_loop", "submit timer", "use_loop", "fetch"], [1, 1, 2, 3], marks=pytest.mark.long
+        ),
+    ],
+)
+def test_sync_jobs_take_their_own_loop_to_the_other_thread(project, before, counts):
+    calls = [*before, "use_loop", "close_loop", "use_loop", "close_loop", "unset_loop", "use_loop", "is_on_main"]
+
+    jobs, _ = run(project, WORK + OWN_LOOPS, *calls)
+
+    results = [job.result(timeout=60) for job in jobs]
+    assert [result for call, result in zip(calls, results, strict=True) if call == "use_loop"] == counts
+    assert results[-1] is False

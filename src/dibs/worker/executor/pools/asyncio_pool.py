@@ -271,7 +271,7 @@ class _Loop:
     async def _on_main_thread(self, call: Callable[[], _T]) -> _T:
         """Take turns with the loop until it has work. The turns then end for good, also if the loop is idle later."""
         if work := await self._main_thread.move_loop(self._find_work):
-            self._use_threads(work)
+            await self._use_threads(work)
             return await self._on_thread(call)
         outcome = await self._main_thread.submit(call)
         if await self._main_thread.move_loop(self._find_work):
@@ -284,13 +284,14 @@ class _Loop:
         if work := await self._main_thread.move_loop(self._find_task):
             self._link.warn(_LOOP_STAYS, work)
         else:
-            self._use_threads("work that a plain job has submitted")
+            await self._use_threads("work that a plain job has submitted")
 
-    def _use_threads(self, work: str) -> None:
+    async def _use_threads(self, work: str) -> None:
         self._interrupter = ThreadInterrupter(self._executor.alarms)
         self._interrupter.why_threads = f"the event loop keeps the main thread for {work}"
         self._interrupter.why_loop = self._executor.find_async() or ""
         self._run_sync = self._on_thread
+        await self._on_thread(lambda: self._executor.isolation.inherit_loop(self._main_thread.sync_loop))
 
     def _find_task(self) -> str:
         return self._work.find_task({self._serving, *self._running})

@@ -90,6 +90,11 @@ class MainThread:
         finally:
             self._swap_views()
 
+    @property
+    def sync_loop(self) -> object:
+        """The current loop of the sync functions, or None. Read it between their calls."""
+        return self._other_view[1].get("_loop")
+
     def _swap_views(self) -> None:
         (running, saved), current = self._other_view, _current_loop()
         self._other_view = asyncio._get_running_loop(), dict(current)  # noqa: SLF001

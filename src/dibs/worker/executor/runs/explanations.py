@@ -30,7 +30,8 @@ def explain_thread(error: BaseException, cause: str) -> None:
         add_note(
             error,
             f"Plain tasks run on threads here, because {cause}. Change that, or create what belongs to one thread, "
-            'such as a sqlite3 connection or an event loop, inside the task. See "Threads" in the manual.',
+            "such as a sqlite3 connection or an event loop, inside the task. To share async connections, make the "
+            'task `async def`. See "Threads" in the manual.',
         )
 
 

@@ -48,6 +48,8 @@ class Isolation:
         self._slots = slots
         self._warn = functools.cache(warn)
         self._main_thread = get_ident()
+        #: The thread to which the sync functions have moved from the main thread.
+        self._successor: int | None = None
         self._lock = threading.RLock()
         self._is_restoring = False
         #: Add a run before it starts, and call `end` after it.
@@ -80,6 +82,13 @@ class Isolation:
         self._streams = SavedStreams()
         self._logging = SavedLogging()
         self._seen = self._snapshot()
+
+    def inherit_loop(self, loop: object) -> None:
+        """Make `asyncio.get_event_loop()` work on this thread as on the main thread, which had this loop or None."""
+        self._successor = get_ident()
+        if (slot := loop_slot()) is not None:
+            vars(slot).update(_loop=loop)
+            self._restore_loop(slot)
 
     def end(self, watch: object) -> None:
         """Clean up after a run, on the thread that it ran on."""
@@ -213,8 +222,12 @@ class Isolation:
         """Let `asyncio.get_event_loop()` work again after a job's `asyncio.run()` or `loop.close()`."""
         loop = getattr(slot, "_loop", None)
         if "_loop" in vars(slot) if loop is None else loop.is_closed():
-            is_usable = self._loop is not None and get_ident() == self._main_thread and not self._loop.is_closed()
-            vars(slot).update(_loop=self._loop if is_usable else None, _set_called=False)
+            if (saved := self._loop) is not None and saved.is_closed():
+                self._loop = None
+            if self._loop is None and get_ident() == self._successor:  # asyncio creates one only on the main thread
+                self._loop = sys.modules["asyncio"].new_event_loop()
+            is_owner = get_ident() == (self._successor or self._main_thread)
+            vars(slot).update(_loop=self._loop if is_owner else None, _set_called=False)
 
 
 class Traced:
