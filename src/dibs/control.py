@@ -73,6 +73,7 @@ def _async_twin(
 
     @functools.wraps(method)
     async def twin(self: Control, /, *args: Any, **kwargs: Any) -> T:
+        migration_hints.check_status(method, kwargs)
         bound = signature.bind(self, *args, **kwargs)
         bound.apply_defaults()
         call: Callable[..., T] = getattr(self, method.__name__)  # a subclass or a test may have replaced it
@@ -131,6 +132,7 @@ class Control:
         """
         return read_stack(self._broker, self._app.job(id).info())
 
+    @migration_hints.explain_status
     def flows(
         self, *, status: Literal["stalled", "unfinished", "finished"] | None = None, limit: int = 50
     ) -> list[FlowInfo]:
@@ -322,6 +324,7 @@ class Control:
         """Return the paused tasks, sorted by name."""
         return [] if self._is_empty() else self._broker.paused_tasks()
 
+    @migration_hints.explain_status
     def purge(self, queue: str, state: Literal["ready", "delayed"] = "ready") -> int:
         """Delete the ready or the delayed jobs of a queue, and return their number.
 

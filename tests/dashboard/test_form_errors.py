@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 
 from dibs.outcome import Dead
 from tests.dashboard.looking import eye
-from tests.dashboard.serving import client_of, served
+from tests.dashboard.serving import client_of, served, visiting
 from tests.support.dashboard_forms import submit
 
 
@@ -88,3 +88,10 @@ def test_a_page_with_an_error_reports_no_outage(browser, scene):
         expect(page.get_by_text("No job is selected")).to_be_visible()
         tab.wait_live()
         assert page.url.startswith(dashboard.url + "/jobs")
+
+
+def test_state_in_an_address_names_status(scene):
+    with visiting(scene) as client:
+        answers = [client.get(f"{path}?state=dead") for path in ("/jobs", "/flows", "/schedules")]
+
+    assert [(answer.status_code, "use status=" in answer.text) for answer in answers] == [(400, True)] * 3

@@ -64,6 +64,8 @@ def read_query(kind: type[Query], pairs: Iterable[tuple[str, str]]) -> Query:
             raise BadQuery(f"The URL parameter {name!r:.40} contains a control character.")
         if value:
             given[name] = value
+    if "state" in given and "status" in kind.__struct_fields__:
+        raise BadQuery("Unknown URL parameter 'state'. Instead of state=, use status=.")
     try:
         return msgspec.convert(given, kind, strict=False)
     except msgspec.ValidationError as error:

@@ -1,4 +1,4 @@
-"""Error hints that map names from Celery, RQ and Dramatiq to their equivalents in dibs.
+"""Error hints that map names from other queues to their equivalents in dibs.
 
 The errors keep their usual types (`AttributeError`, `TypeError`, `BadArguments`). Only the hint is added.
 """
@@ -18,6 +18,8 @@ Advice = Mapping[str, str]
 _INSTEAD_OF_SUBCLASSES = "a decorator below @app.task, or the hooks @app.around and @app.on_dead"
 TASK_ATTRIBUTES: Advice = {
     "send defer": "task.enqueue(...)",
+    "kiq defer_async enqueue_job": "await task.aenqueue(...)",
+    "kicker": "await task.using(delay=5).aenqueue(...)",
     "delay_on_commit apply_async_on_commit": (
         "task.enqueue(...), with the option 'on_commit' or 'database' in Django's TASKS"
     ),
@@ -42,6 +44,7 @@ JOB_ATTRIBUTES: Advice = {
 }
 APP_ATTRIBUTES: Advice = {
     "enqueue": "task.enqueue(...) on a function with @app.task",
+    "enqueue_job": "await task.aenqueue(...) on a function with @app.task",
     "send_task": 'task.enqueue(...). Without the task\'s code, put @app.task(name="...") on an empty function',
     "actor": "@app.task",
     "chain chord pipeline": "other.enqueue(task.prepare(...).output), or a list of outputs for a callback",
@@ -136,6 +139,24 @@ def explain_options(method: Callable[P, R]) -> Callable[P, R]:
             raise
 
     return explaining
+
+
+def explain_status(method: Callable[P, R]) -> Callable[P, R]:
+    """Apply `check_status` to each call of a method."""
+
+    @functools.wraps(method)
+    def checking(*args: P.args, **kwargs: P.kwargs) -> R:
+        check_status(method, kwargs)
+        return method(*args, **kwargs)
+
+    return checking
+
+
+def check_status(method: Callable[..., object], keywords: Iterable[str]) -> None:
+    """Raise `TypeError` for `state=` if the method takes `status=`, and the reverse."""
+    for wrong, right in (("state", "status"), ("status", "state")):
+        if wrong in keywords and right in method.__annotations__:
+            raise TypeError(f"{method.__qualname__}() got an unexpected keyword argument {wrong!r}. Use {right}=.")
 
 
 def _find(name: str, advice: Advice) -> str | None:

@@ -71,6 +71,7 @@ def test_the_language_of_the_server_does_not_decide_the_error(language, monkeypa
         urls = {
             "refused the login": node.url(user=f"{limited}-wrong"),
             "Check the user": node.url(user="idle:secret"),
+            "render_as_string(hide_password=False)": node.url(user="idle:***"),
             "limit of connections": node.url(user=limited),
             "Create it with createdb": node.url("too many passwords"),
             "has an invalid option": node.url() + "?options=-c%20statment_timeout=5s",
@@ -80,11 +81,12 @@ def test_the_language_of_the_server_does_not_decide_the_error(language, monkeypa
 
     assert [said for said, error in errors.items() if said not in str(error)] == []
     assert [type(error) for error in errors.values()] == [
-        *[AccessRefused] * 2,
+        *[AccessRefused] * 3,
         BrokerUnavailable,
         AccessRefused,
         BadURL,
     ]
+    assert "render_as_string" not in str(errors["refused the login"])
     assert "LOCATION" not in str(errors["refused the login"])
 
 

@@ -65,6 +65,7 @@ class Parser(argparse.ArgumentParser):
         if self._may_intermix:
             self._words = args or ()
         self._suggest_quotes(args or [])
+        self._suggest_state(args or [])
         # Ordinary parsing comes first: before Python 3.12, intermixed parsing drops a leading "--".
         options, rest = super().parse_known_args(args, namespace)
         if not rest or not self._may_intermix:
@@ -93,6 +94,13 @@ class Parser(argparse.ArgumentParser):
             is_open = metavars.get(flag) == "TIME" or (metavars.get(flag) == "AGE" and value[0][-1:].isdigit())
             if is_open and (meant := _join_time(value)):
                 self.error(f"A value with spaces needs quotes: {flag} {shell(meant)}")
+
+    def _suggest_state(self, words: Sequence[str]) -> None:
+        """Refuse `--state` if this command has only `--status`, and the reverse."""
+        given = {word.partition("=")[0] for word in itertools.takewhile("--".__ne__, words)}
+        for wrong, right in itertools.permutations(("--state", "--status")):
+            if wrong in given - self._option_string_actions.keys() and right in self._option_string_actions:
+                self.error(f"unrecognized arguments: {wrong}. Instead, use {right}.")
 
     def _lacks_command(self, words: Sequence[str]) -> bool:
         if any(word in self.commands or word in {"-h", "--help"} for word in words):

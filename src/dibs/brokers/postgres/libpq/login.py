@@ -52,6 +52,9 @@ _KINDS = {
 _UNFINISHED = (
     "the login did not finish within the call's timeout. Give it a longer timeout, or repeat it in this process"
 )
+_MASKED = (
+    " The password is literally ***, as in str(engine.url). Pass engine.url.render_as_string(hide_password=False)."
+)
 _SERVER = ("host", "hostaddr", "port", "target_session_attrs")
 
 #: For each server, the login that a call's own timeout has interrupted.
@@ -87,7 +90,7 @@ def log_in(options: Mapping[str, str], *, location: str, setting: str, begun: Be
     finally:
         if begun is None:
             abandon(kept)
-    raise explain(failures, location=location, setting=setting)
+    raise explain(failures, location=location, setting=setting, is_masked=options.get("password") == "***")
 
 
 def abandon(begun: Begun) -> None:
@@ -164,7 +167,7 @@ def _set_verbosity() -> Callable[[int | None, int], object]:
     return lambda connection, verbosity: function(ctypes.c_void_p(connection), verbosity)
 
 
-def explain(failures: list[str], *, location: str, setting: str) -> BrokerError | BadURL:
+def explain(failures: list[str], *, location: str, setting: str, is_masked: bool) -> BrokerError | BadURL:
     """Return the error for the failed attempts of one login."""
     failures = [_SOURCE_LINE.sub("", failure) for failure in dict.fromkeys(failures)]
     cause = "; ".join(" ".join(failure.split()).rstrip(".") for failure in failures)
@@ -180,7 +183,8 @@ def explain(failures: list[str], *, location: str, setting: str) -> BrokerError 
             f"{setting}."
         )
     if "login" in kinds:
-        return AccessRefused(f"{location} refused the login ({cause}). Check the user and password in {setting}.")
+        advice = f"Check the user and password in {setting}.{_MASKED if is_masked else ''}"
+        return AccessRefused(f"{location} refused the login ({cause}). {advice}")
     if "tls" in kinds:
         return AccessRefused(
             f"No secure connection to {location} is possible ({cause}). Check sslmode and the certificates in "
