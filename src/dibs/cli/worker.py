@@ -20,8 +20,9 @@ DESCRIPTION = """\
 Run a worker: one supervisor process, and executor processes that run the jobs.
 
 On SIGTERM or Ctrl-C, the worker takes no new jobs and gives running jobs
---grace seconds to finish. It then requeues the rest, which costs them no
-attempt. A second signal requeues them at once.
+--grace seconds to finish. It then kills and requeues the rest, which costs them
+no attempt. Neither their finally blocks nor their executor's on_stop hooks run.
+A second signal kills them at once.
 
 The exit code is 2 if the app cannot be imported, has no tasks or lacks a queue
 named with -q, or if the last executor cannot be replaced. With --reload, a
@@ -103,7 +104,7 @@ def configure(parser: Parser) -> None:
         type=read_seconds,
         default=25.0,
         metavar="SECONDS",
-        help="time for running jobs to finish at shutdown (default: 25)",
+        help="time for running jobs to finish at shutdown, before they are killed (default: 25)",
     )
     parser.add_argument(
         "--max-memory", type=int, metavar="MB", help="replace an executor that uses more memory after a job"
