@@ -40,7 +40,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 
 from dibs.model.message import Delivery
-from dibs.model.tracebacks import cause_class, error_class, gist, raised_in
+from dibs.model.tracebacks import cause_class, error_class, outer_gist, raised_in
 
 
 class DibsError(Exception):
@@ -118,7 +118,8 @@ class JobFailed(ResultError):
 
     def __init__(self, text: str, *, id: str, reason: str, error: str) -> None:  # noqa: A002
         name, message = raised_in(error)
-        said = (gist(error) if cause_class(error) else ": ".join(filter(None, (name, message.strip())))).strip()
+        own = ": ".join(filter(None, (name, message.strip())))
+        said = (outer_gist(error) if cause_class(error) else own).strip()
         super().__init__(f"{text}: {said}" if said else f"{text}.", id=id)
         #: The exception's type, without its module; "" if nothing was raised.
         self.type_name = name

@@ -16,6 +16,7 @@ def test_a_group_is_shown_with_its_release_and_the_suggested_commands_select_onl
     app = shell.open()
     began = app.control.errors().groups[0].began
     with app.broker._engine.session() as session, session.write():
+        releases.add(session.connection, "fragile", "v1", began - 2000)
         releases.add(session.connection, "fragile", "v2\x1b[2J", began - 1000)
     app.close()
 
@@ -24,7 +25,8 @@ def test_a_group_is_shown_with_its_release_and_the_suggested_commands_select_onl
     *_, jobs, replay = (shlex.split(line.partition(":")[2])[1:] for line in out.splitlines()[-3:])
 
     assert (group["dead"], group["letters"], group["began_with_release"]) == (2, 2, True)
-    assert f"{group['id']}  tasks.fail  2 dead, 0 retried, 2 dead letters now\n  ValueError: bang \\x1b[2J\n" in out
+    assert f"{group['id']}  tasks.fail  2 dead, 0 retried, 2 dead letters now\n" in out
+    assert "\n  latest: ValueError: bang \\x1b[2J\n" in out
     assert "conftest.py in fail: raise ValueError(text)" in out
     assert "with release v2\\x1b[2J;" in out
     assert "unreadable" not in out
@@ -56,3 +58,25 @@ def test_a_wrong_id_changes_nothing(shell, error):
 
     assert len(app.control.dead()) == 1
     app.close()
+
+
+def test_a_group_counts_its_causes_and_does_not_blame_the_first_release(shell):
+    app = shell.open()
+
+    @app.task(name="sync", retries=0)
+    def sync(number):
+        raise ExceptionGroup("many", [KeyError(7) if number else OSError()])
+
+    app.enqueue_many([sync.prepare(number) for number in range(3)])
+    app.drain()
+    began = app.control.errors().groups[0].began
+    with app.broker._engine.session() as session, session.write():
+        releases.add(session.connection, "default", "v1", began - 1000)
+    app.close()
+
+    out, summary = shell.ok("errors").out, shell.ok("dead", "list").out
+
+    assert "causes in 3 recent jobs: KeyError (2), OSError (1)\n" in out
+    assert "under release v1;" in out
+    assert "latest error" in summary
+    assert shell.ok("dead", "list", "--json").json()[0]["error"] == "ExceptionGroup: many (1 sub-exception)"

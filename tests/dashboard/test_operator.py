@@ -2,6 +2,7 @@
 
 import datetime as dt
 import re
+import traceback
 from contextlib import closing
 
 import msgspec
@@ -39,6 +40,7 @@ def iso(ms):
 
 
 def test_errors_are_listed_by_group_with_their_line_and_release(scene):
+    release(scene, "v1", now_ms() - 9000)
     release(scene, "v2", now_ms() - 5000)
     for number in range(3):
         fail(scene, error=f"{TRACEBACK} (request {number})")
@@ -52,6 +54,7 @@ def test_errors_are_listed_by_group_with_their_line_and_release(scene):
 
     assert re.findall(r"(\w+) in shop.deliver began with release v2", page) == ["ConnectionError", "KeyError"]
     assert re.findall(r"Dead letters now(\d+)", page) == ["3", "1"]
+    assert re.findall(r"Latest of its jobs: (\w+)", page) == ["ConnectionError"]
     assert "hooks.py, in deliver response = client.post(url, json=payload)" in page
     assert ("KeyError" in one, "ConnectionError" in one) == (True, False)
     assert re.findall(r'<tr data-key="([^"]+)"', letters) == [other.id]
@@ -236,3 +239,26 @@ def test_shares_and_changes_in_words():
     shown = [*map(wording.percent, (0, 0.004, 0.62)), *map(wording.change, (0.001, 0.12, -0.4, 13))]
 
     assert [text.replace("\u202f", "") for text in shown] == ["0%", "0.4%", "62%", "0%", "+12%", "−40%", "×14"]
+
+
+def test_no_error_began_with_the_first_release(scene):
+    release(scene, "v1", now_ms() - 5000)
+    fail(scene)
+
+    with visiting(scene) as client:
+        page = text_of(client.get("/errors"))
+
+    assert ("began with" in page, "under v1" in page) == (False, True)
+
+
+def test_a_job_shows_its_error_and_its_own_line_above_all_tracebacks(scene):
+    with pytest.raises(re.error) as raised:
+        re.compile("(")
+    error = "".join(traceback.format_exception(ExceptionGroup("many", [raised.value])))
+    jobs = [fail(scene, error=error, is_private=is_private) for is_private in (False, True)]
+
+    with visiting(scene) as client:
+        page, private = (text_of(client.get("/job", params={"id": job.id})) for job in jobs)
+
+    assert re.search(r"unterminated subpattern.*test_operator.py, in .*re.compile", page.partition("Traceback")[0])
+    assert not re.search("unterminated|compile", private)

@@ -1,5 +1,6 @@
 """A failure keeps its cause when a task raises `Retry`, and stays in its group."""
 
+import asyncio
 import logging
 import traceback
 from contextlib import contextmanager
@@ -55,7 +56,6 @@ def chain(*errors, depth=0):
         ([KeyError(7), Retry()], "KeyError", "KeyError: 7"),
         ([Busy()], "Busy", f"Busy, from {CLOSED}"),
         ([Bury("no bank")], "Bury", "Bury: no bank"),
-        ([Retry(), Bury()], "Bury", "Bury"),
         ([Retry(), KeyError(7)], "KeyError", "KeyError: 7"),
     ],
 )
@@ -66,6 +66,14 @@ def test_a_summary_names_the_cause_of_a_signal_also_on_a_full_disk(signals, name
         assert (raised_in(stored)[0], gist(stored)) == (name, said)
         assert str(JobFailed("Dead", id="1", reason="failed", error=stored)) == f"Dead: {said}"
         assert last_class(stored).endswith(type(signals[-1]).__name__)
+
+
+def test_lists_name_the_cause_of_a_bare_bury_and_job_failed_does_not():
+    text = describe(chain(ConnectionError("closed"), Retry(), Bury()))
+
+    assert gist(text) == f"Bury, from {CLOSED}"
+    assert str(JobFailed("Dead", id="1", reason="failed", error=text)) == "Dead: Bury"
+    assert last_class(without_frames(text, 200)) == "dibs.outcome.Bury"
 
 
 @pytest.mark.parametrize("depth", [0, 60])
@@ -201,3 +209,50 @@ def test_the_log_of_a_private_job_has_only_a_class(caplog, signal, shown):
 
     assert [line.rpartition("error=")[2] for line in caplog.messages if "task=charge" in line] == [shown]
     assert "secret" not in caplog.text
+
+
+def many(*members):
+    return ExceptionGroup("many", members)
+
+
+@pytest.mark.parametrize(
+    ("errors", "said"),
+    [
+        ([many(chain(KeyError(7)))], "KeyError: 7, in ExceptionGroup: many (1 sub-exception)"),
+        (
+            [many(chain(many(chain(ConnectionError("closed\nOSError: no")), KeyError(7))), many(KeyError(7)))],
+            f"KeyError: 7; {CLOSED}, in ExceptionGroup: many (2 sub-exceptions)",
+        ),
+        ([many(chain(OSError(1), KeyError(7)))], "KeyError: 7, in ExceptionGroup: many (1 sub-exception)"),
+        (
+            [many(*(chain(KeyError(7), depth=40) for _ in range(20)))],
+            "KeyError: 7, in ExceptionGroup: many (20 sub-exceptions)",
+        ),
+        ([many(KeyError(7)), Retry()], "KeyError: 7, in ExceptionGroup: many (1 sub-exception)"),
+        ([many(KeyError(7)), OSError()], "OSError, from KeyError: 7"),
+        ([KeyError(7), ConnectionError("closed"), OSError(), OSError()], f"OSError, from {CLOSED}"),
+        ([asyncio.CancelledError(), TimeoutError(), Scripted()], "Scripted, from TimeoutError"),
+        ([KeyError(7), ConnectionError("closed")], CLOSED),
+    ],
+)
+def test_a_gist_names_the_members_of_a_group_and_the_cause_of_a_bare_exception(errors, said):
+    assert gist(describe(chain(*errors))) == said
+
+
+@pytest.mark.parametrize("private", [False, True])
+def test_the_log_names_what_except_star_leaves_unless_the_job_is_private(private, caplog):
+    app = Dibs("memory://")
+
+    @app.task(name="sync", retries=0, private=private)
+    def sync():
+        try:
+            raise many(chain(KeyError(7)), chain(OSError("amqp://ann:secret@host")))
+        except* KeyError:
+            raise ValueError("no tenant") from None
+
+    sync.enqueue()
+    app.drain()
+
+    (line,) = (record.getMessage() for record in caplog.records if record.name == "dibs.outcomes")
+    said = "ValueError: no tenant; OSError: amqp://ann:***@host, in ExceptionGroup: (2 sub-exceptions)"
+    assert line.partition("error=")[2].split() == ("ExceptionGroup" if private else said).split()

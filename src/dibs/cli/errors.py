@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import datetime as dt
 import time
+from collections import Counter
 from typing import Any
 
 from msgspec.structs import asdict
@@ -18,11 +19,15 @@ from dibs.cli.output.location import print_broker
 from dibs.cli.output.printing import print_json
 from dibs.ledger.error_report import ErrorGroup, ErrorReport
 from dibs.model.parsing.ranges import Range
+from dibs.model.tracebacks import wrapped_names
+from dibs.operations.search import search_jobs
 from dibs.text.commands import command
 
 _DAY = 86400
 #: The rate in the suggested replay.
 _PER_SECOND = 20
+#: The most jobs of a group whose causes are counted, and the seconds after which the search for them ends.
+_SAMPLE, _SAMPLE_TIMEOUT = 100, 0.1
 _TIMES = ("first", "last", "began", "released")
 
 DESCRIPTION = """\
@@ -79,9 +84,11 @@ def run(options: argparse.Namespace) -> int:
         report = _find(app, options, asked)
         warn_if_incomplete(app, report.start)
         is_exact = app.broker.capabilities.is_ledger_exact
-    if options.json:
-        print_json(_as_json(report))
-        return 0
+        if options.json:
+            print_json(_as_json(report))
+            return 0
+        causes = {group.id: _count_causes(app, group, report) for group in report.groups}
+        deployments = [release.at for release in app.broker.ledger.releases()[1:]] if report.groups else []
     shown = asked._replace(start=report.start, end=report.end).describe()
     if report.start == report.end:
         print(f"No errors are known {asked.describe()}. They are kept for 30 days.")
@@ -94,7 +101,7 @@ def run(options: argparse.Namespace) -> int:
         print_broker(app, options)
     width = room_for()
     for group in report.groups:
-        head, *details = _describe(group, time.time())
+        head, *details = _describe(group, causes[group.id], deployments, time.time())
         print("", head, *(f"  {cut(line, width - 2)}" for line in details), sep="\n")
     if notes := _notes(report, options, is_exact=is_exact) + _next_steps(report, options):
         print("", *notes, sep="\n")
@@ -111,18 +118,34 @@ def _find(app: Dibs, options: argparse.Namespace, asked: Range) -> ErrorReport:
     return read(options.task, options.limit)
 
 
-def _describe(group: ErrorGroup, now: float) -> list[str]:
-    """Return a group's lines. All but the first are details."""
+def _count_causes(app: Dibs, group: ErrorGroup, report: ErrorReport) -> str:
+    """Return a line with the exceptions that a group's error wraps in its latest jobs; "" if it wraps none."""
+    if ", from " not in (group.message or ""):
+        return ""
+    page = search_jobs(
+        app, limit=_SAMPLE, timeout=_SAMPLE_TIMEOUT, error=group.id, since=report.start_at, until=report.end_at
+    )
+    names = Counter(name for job in page.jobs for name in wrapped_names(job.error or ""))
+    listed = ", ".join(f"{name} ({number})" for name, number in names.most_common())
+    return listed and f"causes in {count(len(page.jobs), 'recent job', 'recent jobs')}: {listed}"
+
+
+def _describe(group: ErrorGroup, causes: str, deployments: list[int], now: float) -> list[str]:
+    """Return a group's lines. `deployments` has the times of the releases that replaced another one."""
     numbers = f"{group.dead} dead, {group.retried} retried, {count(group.letters, 'dead letter', 'dead letters')} now"
     what = group.message or f"{group.reason}; no message is kept"
     if group.message and group.reason != "failed":
         what = f"{group.reason}: {what}"
+    if group.message and group.dead + group.retried > 1:
+        what = f"latest: {what}"
     began = f"began {_moment(group.began)}"
-    if group.released is not None:
+    if group.began_with_release and group.released not in deployments:
+        began += f" under release {group.release}"
+    elif group.released is not None:
         after = "with" if group.began_with_release else f"({span(group.began - group.released)} after"
         began += f" {after} release {group.release}{'' if group.began_with_release else ')'}"
     place = group.file and f"{group.file} in {group.function}{f': {group.line}' if group.line else ''}"
-    lines = [what, place, f"{began}; last {_moment(group.last)}, {age(group.last, now)}"]
+    lines = [what, causes, place, f"{began}; last {_moment(group.last)}, {age(group.last, now)}"]
     return [f"{group.id}  {cut(group.task or 'plain messages', 255)}  {numbers}", *filter(None, lines)]
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from dibs.model.tracebacks import Frame, frames_in, last_class, last_gist, without_message, wrapped_in
+from dibs.model.tracebacks import Frame, frames_in, last_class, last_gist, member_frames, without_message, wrapped_in
 
 if TYPE_CHECKING:
     from dibs.outcome import Cause
@@ -75,6 +75,12 @@ def message_of(error: str | None) -> str | None:
     """Return the example that a group shows of an error: its exception and message, and what it wraps."""
     own, wrapped = last_gist(error or ""), wrapped_in(error or "")
     return _clip(own if wrapped in own else f"{own}, from {wrapped}") or None
+
+
+def own_frame(task: str | None, error: str) -> Frame | None:
+    """Return the application's innermost frame. Unlike `kind_of`, this looks inside an exception group."""
+    frames = frames_in(error) + member_frames(error)
+    return _blame(frames, (task or "").partition(".")[0]) if frames else None
 
 
 def group_letters(causes: Iterable[Cause]) -> list[LetterGroup]:

@@ -35,6 +35,8 @@ _FRAME = re.compile(r'^  File "(.*)", line -?\w+, in (.*)(?:\n    (.*))?', re.MU
 _NAME_LINE = re.compile(r"\n(?: +\| )?[\w.<>]+: ")
 #: The line that names a member of an exception group, unless the member is a group itself.
 _MEMBER = re.compile(r"^ {4,}\| (?!.* sub-exceptions?\)$)([\w.<>]+(?:: .*)?)$", re.MULTILINE)
+#: The text of such a member, between two rules. A rule that begins with "+-+" opens a nested group instead.
+_MEMBER_TEXT = re.compile(r"-{16}((?:\n(?! +\+-).*)+)(?=\n +\+--)")
 
 
 class Frame(NamedTuple):
@@ -93,6 +95,25 @@ def cause_class(text: str) -> str | None:
 
 
 def gist(text: str) -> str:
+    """Return `outer_gist` with the members of a group, and with the causes of an exception without a message."""
+    text = _with_group_header(text)
+    said = outer_gist(text)
+    for part in reversed(_CHAIN.split(text)):
+        raised = _read(_NAMED_CAUSE.sub("", part))
+        lines = [gist(member).partition("\n")[0] for member in _members(part).values()]
+        # Lists cut a line at its end, so the members come first, and a long one last.
+        if members := "; ".join(sorted(lines, key=len)):
+            return f"{members}, in {said}" if str(raised) in said else f"{said}, from {members}"
+        if raised.name in {"", "CancelledError"}:  # each timeout of asyncio has this cause
+            break
+        if raised.path != _RETRY:
+            said += "" if str(raised) in said else f", from {raised}"
+            if raised.message:
+                break
+    return said
+
+
+def outer_gist(text: str) -> str:
     """Return the error with its message, or else the text's last line. A reason and its cause are both named."""
     last = _read(text)
     if (cause := _cause(text, last)) is None:
@@ -104,7 +125,7 @@ def gist(text: str) -> str:
 
 def last_gist(text: str) -> str:
     """Return the last exception with its message, or else the text's last line."""
-    last = _read(text)
+    last = _read(_with_group_header(text))
     return str(last) if last.name else text.strip().rpartition("\n")[2]
 
 
@@ -112,10 +133,17 @@ def wrapped_in(text: str) -> str:
     """Return the gist of a group's first member, or of the exception that led to the last one; else ""."""
     if cause := _cause(text, _read(text)):
         return str(cause)
-    *earlier, last = _CHAIN.split(text)
+    *earlier, last = _CHAIN.split(_with_group_header(text))
     if last.startswith(_GROUP_HEADER) and (member := _MEMBER.search(last)):
         return last_gist(member[1])
     return last_gist(earlier[-1]) if earlier else ""
+
+
+def wrapped_names(text: str) -> list[str]:
+    """Return the class names of a group's members, or that of the exception that led to the last one."""
+    *earlier, last = _CHAIN.split(_with_group_header(text))
+    names = _members(last) or _members("".join(earlier[-1:])) or [_read(wrapped_in(text)).name]
+    return [name for name in names if name]
 
 
 def with_cause_class(text: str, path: str) -> str:
@@ -145,6 +173,12 @@ def frames_in(text: str) -> list[Frame]:
     return []
 
 
+def member_frames(text: str) -> list[Frame]:
+    """Return the frames of one member, if the last exception is a group."""
+    members = _members(_CHAIN.split(_with_group_header(text))[-1])
+    return frames_in(next(iter(members.values()), ""))
+
+
 def without_message(text: str) -> str:
     """Cut the last message off a traceback, if that changes neither its class nor its frames.
 
@@ -156,6 +190,19 @@ def without_message(text: str) -> str:
         return text
     message = text[found.end() :]
     return text if "\n\n" in message or CLASS_LINE in message else text[: found.end()]  # a chain may go on
+
+
+def _with_group_header(text: str) -> str:
+    """Add the header that a group without frames lacks, as after `except*`. Never compute an id from the result."""
+    return re.sub(r"(\A|:\n\n)(?=  \| )", rf"\1{_GROUP_HEADER}\n", text)
+
+
+def _members(part: str) -> dict[str, str]:
+    """Return one traceback for each class name in a group and its nested groups; nothing for another exception."""
+    found = _MEMBER_TEXT.findall(part) if part.startswith(_GROUP_HEADER) else []
+    members = [re.sub(r"(?m)^ +\| ?", "", member) for member in found]
+    named = {_error(member).name: member for member in members}
+    return {name: member for name, member in named.items() if name}
 
 
 def _error(text: str) -> _Raised:

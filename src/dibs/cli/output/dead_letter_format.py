@@ -10,7 +10,7 @@ from typing import Any
 from dibs.cli.output.formatting import age, count, header_lines, iso, pretty, room_for, text_of
 from dibs.model.error_groups import LetterGroup
 from dibs.model.headers import user_headers
-from dibs.model.tracebacks import gist
+from dibs.model.tracebacks import gist, outer_gist
 from dibs.operations.tag_search import format_tags
 from dibs.outcome import DeadLetter
 from dibs.text.escaping import visible
@@ -60,7 +60,7 @@ def as_entry(letter: DeadLetter, now: float) -> str:
     message = letter.message
     crashes = f", {count(message.crashes, 'crash', 'crashes')}" if message.crashes else ""
     head = f"{message.id}  {letter.reason or '-'}  {message.task or '-'}  {format_tags(letter.tags)}".rstrip()
-    error = "private" if message.is_private else _gist(letter.error)
+    error = "private" if message.is_private else _one_line(gist(letter.error))
     tail = f"  {age(letter.died, now)}, {count(message.attempt, 'attempt', 'attempts')}{crashes}: {error}"
     width = room_for()
     # The id is never truncated, so that it can be copied.
@@ -82,9 +82,8 @@ def as_page(letter: DeadLetter) -> str:
     return visible("\n".join(lines))
 
 
-def _gist(error: str) -> str:
-    """Return a one-line summary of the error."""
-    return " ".join(visible(gist(error)).split()) or "-"
+def _one_line(text: str) -> str:
+    return " ".join(visible(text).split()) or "-"
 
 
 def as_summary(groups: Iterable[LetterGroup], queue: str) -> list[dict[str, Any]]:
@@ -99,7 +98,7 @@ def as_summary(groups: Iterable[LetterGroup], queue: str) -> list[dict[str, Any]
             "count": group.count,
             "oldest": group.oldest,
             "newest": group.newest,
-            "error": _gist(group.error),
+            "error": group.error,
         }
         for group in sorted(groups, key=lambda group: -group.count)
     ]
@@ -109,7 +108,7 @@ def as_row(row: dict[str, Any], now: float, room: int) -> dict[str, Any]:
     """Format a row of `as_summary` for a table. The error and, if it fits, the group share `room` characters."""
     group = {"group": row["group"]} if room >= _ROOM_FOR_GROUP else {}
     room -= sum(len(each) + 2 for each in group.values())
-    error = row["error"] if len(row["error"]) <= room else row["error"][: room - 1] + "…"
+    error = _one_line(gist(row["error"]))
     return {
         "queue": row["queue"],
         "task": row["task"],
@@ -117,10 +116,11 @@ def as_row(row: dict[str, Any], now: float, room: int) -> dict[str, Any]:
         "count": row["count"],
         "newest": age(row["newest"], now),
         **group,
-        "error": error,
+        "latest error": error if len(error) <= room else error[: room - 1] + "…",
     }
 
 
 def dated(row: dict[str, Any]) -> dict[str, Any]:
-    """Format a row of `as_summary` for JSON, with its times as text."""
-    return row | {name: iso(row[name], dt.UTC) for name in ("oldest", "newest")}
+    """Format a row of `as_summary` for JSON, with its times as text and its error as one line."""
+    times = {name: iso(row[name], dt.UTC) for name in ("oldest", "newest")}
+    return row | times | {"error": _one_line(outer_gist(row["error"]))}

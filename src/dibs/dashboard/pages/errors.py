@@ -64,6 +64,7 @@ def read(source: DataSource, query: ErrorsQuery) -> Shown:
         "counted_since": source.ledger.counted_since(),
         "period": asked._replace(start=report.start, end=report.end),
         "marks": releases,
+        "deployments": [release.at for release in source.releases()[1:]],  # the first release replaced none
         "chart": _chart(counts.values(), axis),
         "sparks": {
             group.id: spark(

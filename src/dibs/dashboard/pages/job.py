@@ -9,6 +9,7 @@ from dibs.dashboard.drawing.job_timeline import draw
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.wording import LONGEST, clip, pretty
+from dibs.model.error_groups import own_frame
 from dibs.model.flows import readable_body
 from dibs.model.message import now_ms
 from dibs.operations.limits import find_fanned_out, read_blockers
@@ -46,6 +47,7 @@ def read(source: DataSource, query: JobQuery) -> Shown:
         "body": None if body is None else pretty(body),
         "result": None if job.result is None else pretty(job.result),
         "error": None if job.error is None else clip(job.error),
+        "frame": own_frame(job.task, job.error or ""),
         "checkpoints": _by_name(job.checkpoints),
         "headers": _by_name(job.headers),
         "is_over": job.status in {"done", "dead", "cancelled"},
