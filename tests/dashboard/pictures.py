@@ -114,8 +114,11 @@ class Shop(DataSource):
         return [minute for minute in made if minute.start >= since - MINUTE]
 
     def releases(self):
-        """Return the release with which the slow quarter began."""
-        return [Release(name="1.5.0", at=self._now - 26 * MINUTE)]
+        """Return an earlier release, and the one with which the slow quarter began."""
+        return [
+            Release(name="1.4.0", at=self._now - 9000 * MINUTE),
+            Release(name="1.5.0", at=self._now - 26 * MINUTE),
+        ]
 
     def forecasts(self, snapshot):
         """Return a forecast for each queue."""
@@ -133,7 +136,7 @@ class Shop(DataSource):
 
     def _errors(self, **_):
         """Return an outage of a provider, and two bugs of the release."""
-        (release,) = self.releases()
+        _, release = self.releases()
         end, chance = self._now - self._now % MINUTE + MINUTE, random.Random(5)
         start, groups = end - 60 * MINUTE, []
         trace = 'Traceback (most recent call last):\n  File "/srv/shop/invoices.py", line 9, in {1}\n    {2}\n{0}'
@@ -340,7 +343,7 @@ def main() -> None:
         ("dashboard", "light", "/", 1052),
         ("dashboard-dark", "dark", "/", 1052),
         ("dashboard-errors", "light", "/errors?from=1h", 990),
-        ("dashboard-job", "light", f"/job?id={_DEAD}", 1060),
+        ("dashboard-job", "light", f"/job?id={_DEAD}", 1160),
         ("dashboard-flow", "light", f"/flow?id={_DEAD[:-4]}41c7", 830),
         ("dashboard-phone", "phone", "/", 1180),
     )
