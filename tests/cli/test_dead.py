@@ -60,7 +60,7 @@ def test_without_a_queue_all_are_counted_by_task_and_reason(shell: Shell) -> Non
     ]
     assert rows[0]["error"] == "ValueError: bang"
     assert rows[0]["oldest"] <= rows[0]["newest"]
-    assert table[0].split() == ["queue", "task", "reason", "count", "newest", "group", "error"]
+    assert table[0].split() == ["queue", "task", "reason", "count", "newest", "group", "latest", "error"]
     assert table[1].split()[:4] == ["fragile", "tasks.fail", "failed", "2"]
     assert shell.ok("dead", "list", "--reason", "expired").out == "no dead letters\n"
 

@@ -4,7 +4,7 @@ import traceback
 
 import pytest
 
-from dibs.cli.output.dead_letter_format import as_summary
+from dibs.cli.output.dead_letter_format import as_summary, dated
 from dibs.model.error_groups import group_letters
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, cause_of, clip_error
@@ -58,4 +58,4 @@ def test_letters_are_grouped_by_the_type_that_was_raised_last():
         ("ExceptionGroup", 1, 6, 6),
         ("OSError", 1, 7, 7),
     ]
-    assert rows[0]["error"] == "AttributeError: newest"
+    assert dated(rows[0])["error"] == "AttributeError: newest"
