@@ -292,3 +292,41 @@ async def test_a_job_that_ignores_the_cancellation_is_the_last(adrain, app, doub
         await adrain()
 
     assert [job.status() for job in jobs] == ["done", "ready"]
+
+
+async def test_a_job_that_cancels_its_own_task_fails_as_in_a_worker(adrain, app, double):
+    @app.task(name="cancel", retries=0)
+    async def cancel():
+        asyncio.current_task().cancel()
+        await asyncio.Event().wait()
+
+    jobs = [cancel.enqueue(), double.enqueue(1)]
+    await adrain()
+
+    assert [job.status() for job in jobs] == ["dead", "done"]
+
+
+@pytest.mark.parametrize("stuck", ["job", "hook"])
+async def test_a_cancelled_call_gives_up_on_what_is_stuck(adrain, app, monkeypatch, stuck):
+    monkeypatch.setattr("dibs.execution.caller_loop._GRACE", 0.01)
+    loop, tasks, may_end = asyncio.get_running_loop(), asyncio.all_tasks(), threading.Event()
+
+    @app.task(name="work")
+    def work():
+        if stuck == "job":
+            loop.call_soon_threadsafe(draining.cancel)
+            may_end.wait(TIMEOUT)
+
+    @app.on_stop
+    async def hang():
+        draining.cancel()
+        await asyncio.Event().wait()
+
+    job = work.enqueue()
+    draining = asyncio.create_task(adrain())
+    with pytest.raises(UsageError, match="still runs"):
+        await draining
+    may_end.set()
+    await asyncio.to_thread(until, lambda: not is_draining())
+
+    assert (job.status(), asyncio.all_tasks()) == ("done", tasks)

@@ -2,19 +2,21 @@
 
     outcomes = await on_this_loop(app.drain)
 
-Cancelling the call cancels the running coroutines. It ends only after the running sync job and the stop hooks.
+Cancelling the call cancels the running coroutines. It then waits for the running sync job and the stop hooks.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from typing import Any, TypeVar
 
+from dibs.errors import UsageError
 from dibs.execution.lifespan import Lifespan
 from dibs.process.threads import resolve, wrap_future
 
@@ -24,6 +26,8 @@ T = TypeVar("T")
 CALLER_LOOP: ContextVar[CallerLoop | None] = ContextVar("dibs-caller-loop", default=None)
 #: Seconds between two checks whether the loop was closed under a waiting thread.
 _POLL = 0.1
+#: Seconds that a cancelled call waits, as a stopping worker does. A stuck job must not block the end of a test run.
+_GRACE = 25.0
 
 
 class DrainCancelled(asyncio.CancelledError):
@@ -46,7 +50,7 @@ async def on_this_loop(function: Callable[[], T]) -> T:
             raise
     finally:
         caller.is_awaited = False
-        if ended.done():
+        if result.done():
             thread.join()
     return ended.result()
 
@@ -64,10 +68,17 @@ class CallerLoop:
         self.thread = threading.get_native_id()
         self.is_awaited = True
         self._loop = asyncio.get_running_loop()
+        self._awaiting = asyncio.current_task()
         self._is_cancelled = False
+        self._is_abandoned = False
         self._tasks: set[asyncio.Task[Any]] = set()
         #: The tasks that have run their start hooks, and must still run the stop hooks.
         self._spared: set[object] = set()
+
+    @property
+    def is_cancelling(self) -> bool:
+        """Whether the call was cancelled. A loop that ends cancels all tasks, and a job may notice that first."""
+        return self._is_cancelled or (self._awaiting is not None and self._awaiting.cancelling() > 0)
 
     @contextmanager
     def running_hooks(self, lifespan: Lifespan, context: Context) -> Iterator[None]:
@@ -79,7 +90,7 @@ class CallerLoop:
             await lifespan.start()
             self._spared.add(asyncio.current_task())
             started.set_result(None)
-            await _outlast(wrap_future(left))
+            await self._outlast(wrap_future(left))
             await lifespan.stop()
 
         stopped = self._submit(run_hooks, context)
@@ -104,8 +115,24 @@ class CallerLoop:
         self._is_cancelled = True
         for task in self._tasks - self._spared:
             task.cancel()
-        for each in (ended, *self._tasks):
-            await _outlast(each)
+        waited = [ended, *self._tasks]
+        deadline = self._loop.time() + _GRACE
+        for each in waited:
+            await self._outlast(each, deadline)
+        if not all(each.done() for each in waited):
+            self._is_abandoned = True
+            for each in (ended, *self._tasks):
+                each.cancel()
+            raise UsageError(f"A job or an on_stop hook still runs {_GRACE:g} s after its drain was cancelled.")
+
+    async def _outlast(self, future: asyncio.Future[Any], deadline: float = math.inf) -> None:
+        """Wait for a future in spite of cancellations. AnyIO repeats one until its scope is left."""
+        while not future.done() and self._loop.time() < deadline:
+            try:
+                await asyncio.wait([future], timeout=min(_GRACE, deadline - self._loop.time()))
+            except asyncio.CancelledError:
+                if self._is_abandoned:
+                    raise
 
     def _submit(self, function: Callable[[], Coroutine[Any, Any, T]], context: Context) -> Future[T]:
         result: Future[T] = Future()
@@ -136,10 +163,3 @@ class CallerLoop:
             for done in wait(futures, _POLL, FIRST_COMPLETED).done:
                 return done.result()
         raise DrainCancelled
-
-
-async def _outlast(future: asyncio.Future[Any]) -> None:
-    """Wait for a future in spite of cancellations. AnyIO repeats one until its scope is left."""
-    while not future.done():
-        with suppress(asyncio.CancelledError):
-            await asyncio.wait([future])

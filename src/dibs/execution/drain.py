@@ -22,7 +22,7 @@ from dibs.brokers.reconciling import MergeGuard, with_tasks
 from dibs.client.gating import Gating
 from dibs.errors import UsageError
 from dibs.execution.caller_loop import CALLER_LOOP, CallerLoop, DrainCancelled
-from dibs.execution.drain_watch import OPEN_ON_THIS_LOOP, USE_ADRAIN, DrainWatch
+from dibs.execution.drain_watch import DrainWatch
 from dibs.execution.exits import exit_child, is_from_signal
 from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
@@ -156,7 +156,7 @@ def _drain(
 
 def _new_watch(broker: Broker, caller: CallerLoop | None) -> Unwatched:
     """Return the watch for one run. Only the broker of a sandbox has `interrupts`."""
-    return DrainWatch(OPEN_ON_THIS_LOOP if caller else USE_ADRAIN, interrupts=getattr(broker, "interrupts", False))
+    return DrainWatch(caller, interrupts=getattr(broker, "interrupts", False))
 
 
 def _ready_after(outcome: Outcome) -> Sequence[Message]:

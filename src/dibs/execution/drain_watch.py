@@ -8,6 +8,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import Callable
 
+from dibs.execution.caller_loop import CallerLoop
 from dibs.execution.hooks import add_note
 from dibs.execution.run import Unwatched
 
@@ -19,29 +20,33 @@ _LOOP_WORDS = (
     "the handler is closed",
     "should be used inside a task",
 )
-USE_ADRAIN = (
+_USE_ADRAIN = (
     "drain(), advance() and eager mode use a new event loop each time. To share connections with an async test, "
     "await adrain() or aadvance() instead."
 )
-OPEN_ON_THIS_LOOP = (
+_OPEN_ON_THIS_LOOP = (
     "The job used a connection of another event loop, such as that of an earlier test or of TestClient. Open it in "
     "an async fixture of this test, or in an on_start hook."
 )
 
 
 class DrainWatch(Unwatched):
-    """See `Watch`. `advice` is the note for a job that has met another or a closed loop."""
+    """See `Watch`. Only `adrain` has a `caller`."""
 
-    def __init__(self, advice: str, *, interrupts: bool) -> None:
-        self._advice = advice
+    def __init__(self, caller: CallerLoop | None, *, interrupts: bool) -> None:
+        self._caller = caller
         self._interrupts = interrupts
 
     def save(self, header: Callable[[], str] | None) -> bool:
         """Interrupt the job if a value has changed."""
         return self._interrupts and header is not None
 
+    def why_cancelled(self, error: BaseException) -> BaseException | None:
+        """Fail a job that has cancelled its own task. On the drain's own loop, Ctrl-C looks the same."""
+        return None if self._caller is None or self._caller.is_cancelling else error
+
     def explain(self, error: BaseException) -> None:
         """Add the advice, also if a library has wrapped the loop's error in its own."""
         text = "".join(traceback.format_exception(error, limit=0))
         if any(words in text for words in _LOOP_WORDS):
-            add_note(error, self._advice)
+            add_note(error, _OPEN_ON_THIS_LOOP if self._caller else _USE_ADRAIN)
