@@ -265,18 +265,19 @@ def test_news_with_lines_and_markup_are_one_event() -> None:
     assert encode(None) == b": still here\n\n"
 
 
-def test_successive_streams_share_one_rendering_and_end_with_their_loop(monkeypatch) -> None:
+def test_a_later_stream_causes_no_rendering_and_gets_none_from_before_its_page(monkeypatch) -> None:
     for name in ("_PERIOD", "_TIMEOUT", "_LINGER"):
         monkeypatch.setattr(module, name, 600.0)
     looks, watches = Looks(), []
 
     async def story(watch: Broadcaster) -> None:
         watches.append(watch)
-        watch.stream_lifetime, updates = 0.01, 0
-        while updates < 3:
+        watch.stream_lifetime, events = 0.01, []
+        while not any(b"event: news" in event for event in events):
             events = [event async for event in module.stream(watch, VIEW)]
-            updates += encode(PageUpdate(looks.regions)) in events
-            assert events[-1] == b"event: poll\ndata: 0\n\n"
+        later = [event async for event in module.stream(watch, VIEW)]
+        assert encode(PageUpdate(looks.regions)) not in later
+        assert events[-1] == later[-1] == b"event: poll\ndata: 0\n\n"
 
     watched(looks, story)
 

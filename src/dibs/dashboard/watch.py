@@ -26,7 +26,7 @@ _PERIOD, _TIMEOUT = 1.0, 5.0
 _HEARTBEAT = 15.0
 #: Seconds without an answer from the broker after which viewers get a notice.
 _SILENCE = 5.0
-#: Seconds that a view is kept for a viewer whose stream has ended, so that its next stream needs no new rendering.
+#: Seconds that a view is kept for a viewer whose stream has ended, so that a slow rendering reaches its next stream.
 _LINGER = 2.0
 #: The most concurrent viewers.
 VIEWERS = 200
@@ -104,6 +104,8 @@ class Broadcaster:
     async def follow(self, view: PageView) -> AsyncGenerator[PageUpdate | None, None]:
         """Yield the whole state, and then its changes. Yield None at intervals while nothing changes."""
         screen = self._screens.setdefault(view, _Screen())
+        if not screen.viewers:
+            screen.regions = {}  # they may be older than this viewer's page, as after an action
         screen.viewers += 1
         screen.holders += 1
         self._start()
