@@ -233,6 +233,9 @@ def many(*members):
         ([KeyError(7), ConnectionError("closed"), OSError(), OSError()], f"OSError, from {CLOSED}"),
         ([asyncio.CancelledError(), TimeoutError(), Scripted()], "Scripted, from TimeoutError"),
         ([KeyError(7), ConnectionError("closed")], CLOSED),
+        ([ValueError("table:\n\n  | a | b |")], "ValueError: table:\n\n  | a | b |"),
+        ([OSError("amqp://ann:secret@host"), KeyError()], "KeyError, from OSError: amqp://ann:***@host"),
+        ([many(OSError("password=secret"))], "OSError: password=***, in ExceptionGroup: many (1 sub-exception)"),
     ],
 )
 def test_a_gist_names_the_members_of_a_group_and_the_cause_of_a_bare_exception(errors, said):

@@ -13,6 +13,8 @@ import builtins
 import re
 from typing import NamedTuple
 
+from dibs.model.url import mask
+
 _HEADER = "Traceback (most recent call last):"
 _GROUP_HEADER = "  + Exception Group Traceback (most recent call last):"
 _DIRECT_CAUSE = "The above exception was the direct cause of the following exception"
@@ -100,14 +102,14 @@ def gist(text: str) -> str:
     said = outer_gist(text)
     for part in reversed(_CHAIN.split(text)):
         raised = _read(_NAMED_CAUSE.sub("", part))
-        lines = [gist(member).partition("\n")[0] for member in _members(part).values()]
+        lines = [mask(gist(member).partition("\n")[0]) for member in _members(part).values()]
         # Lists cut a line at its end, so the members come first, and a long one last.
         if members := "; ".join(sorted(lines, key=len)):
             return f"{members}, in {said}" if str(raised) in said else f"{said}, from {members}"
         if raised.name in {"", "CancelledError"}:  # each timeout of asyncio has this cause
             break
         if raised.path != _RETRY:
-            said += "" if str(raised) in said else f", from {raised}"
+            said += "" if str(raised) in said else mask(f", from {raised}")
             if raised.message:
                 break
     return said
@@ -194,7 +196,7 @@ def without_message(text: str) -> str:
 
 def _with_group_header(text: str) -> str:
     """Add the header that a group without frames lacks, as after `except*`. Never compute an id from the result."""
-    return re.sub(r"(\A|:\n\n)(?=  \| )", rf"\1{_GROUP_HEADER}\n", text)
+    return re.sub(rf"(\A|{_CHAIN.pattern})(?=  \| )", rf"\1{_GROUP_HEADER}\n", text)
 
 
 def _members(part: str) -> dict[str, str]:
