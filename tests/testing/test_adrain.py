@@ -269,7 +269,7 @@ async def test_a_failure_about_a_loop_names_its_fix(sandbox, app, is_closed):
     if is_closed:
         other.close()
     query.enqueue()
-    app.task(name="other", retries=0)(lambda: 1 / 0).enqueue()
+    app.task(name="other", retries=0)(lambda: int("a track with a different loop")).enqueue()
     outcomes = sandbox.drain()
     query.enqueue()
     outcomes += await sandbox.adrain()

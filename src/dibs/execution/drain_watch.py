@@ -14,8 +14,9 @@ from dibs.execution.run import Unwatched
 
 #: The words of asyncio, of uvloop and of aiohttp.
 _LOOP_WORDS = (
-    "different loop",
-    "different event loop",
+    "attached to a different loop",
+    "bound to a different event loop",
+    "belongs to a different loop",
     "Event loop is closed",
     "the handler is closed",
     "should be used inside a task",
