@@ -159,6 +159,11 @@ def set_loop():
     asyncio.set_event_loop(asyncio.new_event_loop())
 
 @task
+def handle_signal():
+    import signal
+    asyncio.get_event_loop().add_signal_handler(signal.SIGUSR1, print)
+
+@task
 def use_loop():
     loops.append(asyncio.get_event_loop())
     return loops[-1].run_until_complete(asyncio.sleep(0, len(set(loops))))
@@ -178,6 +183,7 @@ def close_loop():
     [
         (["set_loop", "use_loop", "leave timer"], [1, 1, 2, 3]),
         pytest.param(["leave timer"], [1, 2, 3], marks=pytest.mark.long),
+        pytest.param(["set_loop", "handle_signal", "leave timer"], [1, 2, 3], marks=pytest.mark.long),
         pytest.param(
             ["fetch", "set_loop", "submit timer", "use_loop", "fetch"], [1, 1, 2, 3], marks=pytest.mark.long
         ),
@@ -191,3 +197,23 @@ def test_sync_jobs_take_their_own_loop_to_the_other_thread(project, before, coun
     results = [job.result(timeout=60) for job in jobs]
     assert [result for call, result in zip(calls, results, strict=True) if call == "use_loop"] == counts
     assert results[-1] is False
+
+
+@pytest.mark.long
+def test_a_loop_that_runs_on_a_thread_of_the_app_is_not_handed_over(project):
+    more = """
+asyncio.set_event_loop(background := asyncio.new_event_loop())
+threading.Thread(target=background.run_forever, daemon=True).start()
+asyncio.run_coroutine_threadsafe(asyncio.sleep(0), background).result()
+
+@task
+def has_loop():
+    try:
+        return bool(asyncio.get_event_loop())
+    except RuntimeError:
+        return False
+"""
+
+    jobs, _ = run(project, WORK + more, "leave timer", "has_loop")
+
+    assert jobs[-1].result(timeout=60) is False

@@ -83,12 +83,15 @@ class Isolation:
         self._logging = SavedLogging()
         self._seen = self._snapshot()
 
-    def inherit_loop(self, loop: object) -> None:
+    def inherit_loop(self, loop: Any) -> None:
         """Make `asyncio.get_event_loop()` work on this thread as on the main thread, which had this loop or None."""
+        if (slot := loop_slot()) is None or (loop is not None and loop.is_running()):  # on a thread of the app
+            return
         self._successor = get_ident()
-        if (slot := loop_slot()) is not None:
-            vars(slot).update(_loop=loop)
-            self._restore_loop(slot)
+        # Only the main thread can close a loop that handles signals.
+        self._loop, loop = (None if getattr(one, "_signal_handlers", None) else one for one in (self._loop, loop))
+        vars(slot).update(_loop=loop)
+        self._restore_loop(slot)
 
     def end(self, watch: object) -> None:
         """Clean up after a run, on the thread that it ran on."""
