@@ -92,8 +92,8 @@ The [errors](errors.md) have a page of their own. `dibs.django.DibsBackend` is t
 
 Most methods that wait for the broker have an async twin, whose name begins with "a": `await task.aenqueue(7)`,
 `await job.aresult()`. It has the same arguments, result and errors, and does not block the event loop. `aresult` does
-not occupy a thread either. Each class below lists its twins. A cancelled enqueue may still store its jobs, because the
-request may have reached the broker.
+not occupy a thread either. Each class below lists its twins. A cancelled enqueue may still store its jobs, because
+the request may have reached the broker.
 
 ## Times and durations
 
