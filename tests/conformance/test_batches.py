@@ -2,6 +2,7 @@
 
 import random
 from collections import Counter
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -245,6 +246,33 @@ def test_groups_have_the_same_deliveries_as_lists_and_store_the_same(world):
     assert messages[0] == messages[1]
     assert stored[0] == stored[1]
     assert stored[0][1]["a", "done"] == len(got)
+
+
+@on("sqlite", "memory", "postgres")
+@pytest.mark.parametrize("has_lost_one", [False, True])
+def test_jobs_that_are_not_kept_travel_in_a_group_and_leave_only_their_count(world, has_lost_one):
+    broker, fields = world.open(), {"task": "t", "enqueued": now_ms(), "headers": {TAGS: {"user": "1"}}}
+    consumer, got = claim(broker, [job("a", keep=keep, **fields) for keep in [0] * 12 + [600] * 12])
+    broker.cancel([got[1].message.id])
+    outcomes = as_done(got, [Done(b"1", run=a_run("line"))] * len(got))
+    if has_lost_one:
+        consumer.settle([outcomes[3]])
+
+    with pytest.raises(ReceiptLost) if has_lost_one else nullcontext():
+        if consumer.exchange(outcomes, 1) is None:
+            consumer.settle(outcomes)
+
+    assert forms(outcomes) == {DoneGroup}
+    assert [broker.ledger.job(each.message.id) is None for each in got] == [True] * 12 + [False] * 12
+    assert sum(minute.done for minute in broker.ledger.minutes(0)) == 24
+    with broker._engine.snapshot() as connection:
+        tables = "dibs_jobs", "dibs_tags", "dibs_notes", "dibs_cancels"
+        assert [connection.execute(f"SELECT count(*) FROM {each}").fetchone()[0] for each in tables] == [
+            12,
+            12,
+            12,
+            0,
+        ]
 
 
 @on("sqlite")

@@ -143,7 +143,7 @@ def _to_columns(claimed: ClaimedGroup, common: Message) -> Columns | None:
     """Return the columns of a `Group`, or None if any job needs more than its run and the change of its row."""
     if common.attempt > 1 or common.crashes or common.is_suspect or claimed.returns:
         return None
-    if common.is_private or common.keep <= 0 or claimed.properties:
+    if common.is_private or claimed.properties:
         return None
     tasks, enqueued = list(filter(None, claimed.tasks)), list(filter(None, claimed.enqueued))
     if not len(tasks) == len(enqueued) == len(claimed.seqs) or min(enqueued) < 0 or max(enqueued) > LAST_MS:

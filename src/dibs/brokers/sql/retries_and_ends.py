@@ -40,14 +40,14 @@ class Settlement:
         self.buried: list[tuple[Any, ...]] = []
         self.released: list[Receipt] = []
         #: Jobs that are not kept, and those that get a new row for their retry or fan-out.
-        self.removed: list[Receipt] = []
+        self.removed: list[Receipt] = batch.unkept[:]
         #: Kept jobs that lose their body. A private one also loses its error and headers.
         self.emptied: list[Delivery] = []
         #: The ids of the jobs that are done or have fanned out, and had a large body that is not private.
         self.large: list[str] = []
         # For `Transaction.settle`.
         self.ended = [JobEnded(each.id, prefix + each.queue, "done", each.headers, False) for each in batch.messages]
-        self.forgotten: list[str] = []
+        self.forgotten: list[str] = batch.unkept_ids[:]
         self.follow_ups: list[Message] = []
         self.retries: list[tuple[Message, rows.JobRow]] = []
         #: By `seq`, the released and the dead jobs that have checkpoints, and the dead ones that lose a start mark.

@@ -7,11 +7,13 @@ as columns, which an engine stores with few statements. `retries_and_ends.py` so
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import repeat
 from operator import sub
 
 import msgspec
 
 from dibs.brokers.batches import Batch, DoneGroup, Ended, parts_of
+from dibs.brokers.sql.workers import Receipt
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.ledger.tally import FirstRuns, MinuteSums
 from dibs.model.headers import FLOW, SCHEDULE
@@ -71,6 +73,9 @@ class SplitBatch(Batch[Ended]):
         #: The messages of those of them that came in no group.
         self.messages: list[Message] = []
         self.rest: list[Ended] = []
+        #: The receipts and the ids of the jobs that came in a group, and are done and not kept. They are in `ids`.
+        self.unkept: list[Receipt] = []
+        self.unkept_ids: list[str] = []
         #: An estimate of the bytes to write.
         self.size = _ROW_BYTES * self.total
         #: For the statistics, each outcome is in one of these. The first are counted together.
@@ -81,20 +86,17 @@ class SplitBatch(Batch[Ended]):
                 self._add_group(part)
             else:
                 self._add_each(part)
-        #: There is no rest and no log, so one `JobTable.settle` stores everything.
-        self.is_simply_done = not (self.rest or self.logs)
+        #: There is no rest, no log and nothing to delete, so one `JobTable.settle` stores everything.
+        self.is_simply_done = not (self.rest or self.logs or self.unkept)
 
     def _add_group(self, done: DoneGroup) -> None:
-        finished, columns = self.finished, done.jobs.columns
-        finished.seqs += done.jobs.seqs
-        finished.receipts += [done.jobs.claim] * len(done)
-        finished.starts += done.starts
-        finished.ends += done.ends
-        finished.notes += [None] * len(done)
-        finished.results += done.results
+        columns = done.jobs.columns
+        if columns.common.keep > 0:
+            self._keep_group(done)
+        else:
+            self.unkept += zip(done.jobs.seqs, repeat(done.jobs.claim))
+            self.unkept_ids += columns.ids
         self.ids += columns.ids
-        if any(done.logs):
-            self.logs += [(job_id, log) for job_id, log in zip(columns.ids, done.logs, strict=True) if log]
         self.size += sum(map(len, columns.bodies)) + sum(map(len, done.results))
         runs = {
             task: FirstRuns(list(map(sub, ends, starts)), list(map(sub, starts, since)))
@@ -107,6 +109,17 @@ class SplitBatch(Batch[Ended]):
             known = self.first_runs.setdefault((columns.common.queue, task), FirstRuns())
             known.durations += own.durations
             known.waits += own.waits
+
+    def _keep_group(self, done: DoneGroup) -> None:
+        finished, columns = self.finished, done.jobs.columns
+        finished.seqs += done.jobs.seqs
+        finished.receipts += [done.jobs.claim] * len(done)
+        finished.starts += done.starts
+        finished.ends += done.ends
+        finished.notes += [None] * len(done)
+        finished.results += done.results
+        if any(done.logs):
+            self.logs += [(job_id, log) for job_id, log in zip(columns.ids, done.logs, strict=True) if log]
 
     def _add_each(self, outcomes: Sequence[Ended]) -> None:
         self.other_runs += outcomes

@@ -11,6 +11,7 @@ import os
 from collections.abc import Callable, Collection, KeysView, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, suppress
+from operator import itemgetter
 
 from dibs.brokers.faults import Faults
 from dibs.brokers.sql import cancel_requests
@@ -195,7 +196,7 @@ class SqlConsumer:
         if limit < 0 or self._is_settling or not self._state.may_exchange:
             return None
         batch = split(outcomes)
-        if batch.rest or not self._has_made(batch):
+        if batch.rest or batch.unkept or not self._has_made(batch):
             return None
         self._state.may_exchange = False  # so that maintenance which keeps failing cannot hold back the outcomes
         if self._reconciler is not None:
@@ -324,7 +325,7 @@ class SqlConsumer:
     def _has_made(self, batch: SplitBatch) -> bool:
         """Tell whether `_is_mine` holds for a whole batch."""
         me = self._session.id
-        for receipt in {*batch.finished.receipts}:
+        for receipt in {*batch.finished.receipts, *map(itemgetter(1), batch.unkept)}:
             if receipt >> CLAIM_BITS != me:
                 return False
         return not batch.rest or all(self._is_mine(delivery) for delivery, _ in batch.rest)

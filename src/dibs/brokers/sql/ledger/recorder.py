@@ -11,6 +11,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
+from dibs.brokers.batches import DoneGroup
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.split_batch import Settled, SplitBatch, split
 from dibs.brokers.tables.ledger import releases, task_sums
@@ -58,7 +59,7 @@ class Recorder:
         now, skew = self._jobs.now(), self._jobs.skew
         left: Settled = batch.other_runs
         if batch.first_runs:
-            earliest = min(filter(None, batch.finished.starts)) + skew
+            earliest = min(min(part.starts) for part in batch.parts if type(part) is DoneGroup) + skew
             if not self._tally.add_first_runs(batch.first_runs, earliest, now=now):
                 left = batch
         self._tally.add_all(left, now=now, skew=skew)
