@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
+from importlib import import_module
 
 import pytest
 
+from dibs.brokers.url import scheme_of
 from dibs.model.message import new_id
 from tests.budgets.programs import PRODUCER, WORKER, environment
-from tests.support.workers import ROOT
+from tests.support.waiting import until
+from tests.support.workers import ROOT, Worker
 from tests.support.worlds import World
 
 pytestmark = pytest.mark.everyday("rabbitmq")
@@ -23,6 +27,7 @@ _OTHERS = {
 }
 #: What a driver loads by itself.
 _OF_THE_DRIVER = {"postgres": {"email", "importlib.metadata", "tempfile", "zipfile"}}
+_SLOW_APP = "import time; time.sleep(3600)"
 
 
 def test_who_registers_no_function_loads_nothing_that_looks_into_them() -> None:
@@ -53,3 +58,24 @@ def test_a_worker_loads_nothing_that_its_broker_does_not_need(shared_world: Worl
     assert "dibs.worker.supervisor.supervisor" in loaded
     needless = _NEEDLESS - _OF_THE_DRIVER.get(shared_world.name, set())
     assert (needless | _OTHERS[shared_world.name]) & loaded == set()
+
+
+def test_a_worker_imports_its_broker_while_the_app_is_imported(shared_world, tmp_path):
+    for name in scheme_of(shared_world.url).worker_modules:  # a worker would ignore a wrong name
+        import_module(name)
+    (tmp_path / "slow.py").write_text(_SLOW_APP)
+    variables = {"DIBS_URL": shared_world.url, "PYTHONPROFILEIMPORTTIME": "1"}
+
+    with Worker("slow:app", "-p", "1", directory=tmp_path / "logs", env=variables, cwd=tmp_path) as worker:
+        until(lambda: re.search(r" dibs[.]brokers[.]\S+[.]consumer[.]", worker.log))
+
+        assert "worker ready" not in worker.log
+
+
+@pytest.mark.parametrize("url", ["nonsense", "postgresql://unused/db"])
+def test_a_url_that_the_app_overrides_needs_neither_sense_nor_a_driver(url, tmp_path):
+    (tmp_path / "psycopg.py").write_text("raise ImportError('no libpq')")
+    (tmp_path / "own.py").write_text("import dibs; app = dibs.Dibs('sqlite:///own.db'); app.queue('a')")
+
+    with Worker("own:app", "--burst", directory=tmp_path / "logs", env={"DIBS_URL": url}, cwd=tmp_path) as worker:
+        assert worker.wait() == 0

@@ -22,7 +22,7 @@ def fix_window():
 
 def hold_outcomes():
     """Call this in the executor, from the module of its app. It then reports when it runs out of jobs or of room."""
-    ipc.HOLD_SECONDS = 60.0
+    ipc.HOLD_SECONDS, ipc.AMPLE_JOBS = 60.0, 0
 
 
 if __name__ == "__main__":

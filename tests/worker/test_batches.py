@@ -35,10 +35,17 @@ class Pair:
             report_mirror.Mirror(self.memory),
         )
 
-    def assign(self, count, *, may_hold=True):
+    def send(self, count, *, may_hold=True):
         self.link.post_starts(0, [Delivery(message=JOB, receipt=None)] * count, body_bytes=0, may_hold=may_hold)
         self.link.flush()
+
+    def assign(self, count, *, may_hold=True):
+        self.send(count, may_hold=may_hold)
         self.executor.read()
+
+    def batches(self, runs):
+        """Run so many jobs, and return the sizes of the batches that arrive."""
+        return [size for _ in range(runs) if self.run() and (size := len(self.read()))]
 
     def run(self, result=b"1"):
         number = self.executor.take().number
@@ -75,14 +82,36 @@ def test_outside_a_backlog_each_outcome_is_sent_at_once(pair):
     assert pair.read() == [ended]
 
 
-def test_the_outcomes_of_a_backlog_leave_with_the_last_one(pair):
-    pair.assign(3)
+@pytest.mark.parametrize(("jobs", "sizes"), [(3, [2, 1]), (12, [5, 3, 2, 1, 1]), (100, [100])])
+def test_outcomes_leave_while_jobs_are_left_to_run_meanwhile_unless_the_jobs_are_very_many(pair, jobs, sizes):
+    pair.assign(jobs)
 
-    ended = [pair.run(), pair.run()]
-    before = pair.read()
-    ended.append(pair.run())
+    assert pair.batches(jobs) == sizes
 
-    assert (before, pair.read()) == ([], ended)
+
+def test_a_batch_goes_on_with_the_jobs_that_have_arrived_meanwhile(pair):
+    pair.assign(100)
+    pair.send(100)
+
+    assert pair.batches(200) == [200]
+
+
+def test_no_batch_is_larger_than_the_broker_allows(pair):
+    pair.executor.largest_batch = 85
+    pair.assign(256)
+
+    assert pair.batches(256) == [85, 85, 85, 1]
+
+
+def test_jobs_that_arrive_meanwhile_do_not_prolong_the_wait_of_an_outcome(pair, monkeypatch):
+    monkeypatch.setattr(ipc, "monotonic", lambda: 0.0)
+    pair.assign(100)
+    pair.send(100)
+    pair.batches(99)
+
+    monkeypatch.setattr(ipc, "monotonic", lambda: ipc.HOLD_SECONDS)
+
+    assert pair.batches(1) == [100]
 
 
 def test_an_outcome_waits_only_for_its_time(pair, monkeypatch):
@@ -114,7 +143,7 @@ def test_the_time_limit_of_a_job_that_hangs_is_in_the_mirror(pair):
 
 
 def test_a_mirror_that_is_half_written_gives_nothing_and_loses_nothing(pair):
-    pair.assign(2)
+    pair.assign(3)
     ended = [pair.run(b"12345")]
     place = os.pread(pair.memory, 100, 0).index(b"12345")
 
@@ -131,7 +160,7 @@ def test_each_frame_arrives_once_and_in_order_whenever_the_mirror_is_read(steps)
     results = {"short": b"1", "large": bytes(report_mirror.BYTES // 3), "huge": bytes(report_mirror.BYTES)}
     sent, got = [], []
     with closing(Pair()) as pair:
-        pair.assign(len(steps) + 1)
+        pair.assign(ipc.AMPLE_JOBS)
 
         for step in steps:
             if step == "frame":
@@ -167,7 +196,7 @@ def test_an_executor_serves_a_supervisor_of_0_4_that_was_started_before_the_upgr
 def test_a_python_without_memfd_create_has_a_mirror_too(monkeypatch):
     monkeypatch.delattr(os, "memfd_create", raising=False)
     with closing(Pair()) as pair:
-        pair.assign(2)
+        pair.assign(3)
         finished = pair.run()
 
         assert pair.read() == []

@@ -1,7 +1,7 @@
 """The table of URL schemes: for each one, its options, its broker, and what is known without a connection.
 
 To add a broker or an engine, add a row to `SCHEMES`. Code outside `brokers/` reads the values of a row, and never
-compares a scheme's name. A broker and its driver are imported only by the row's `connect`.
+compares a scheme's name. A broker and its driver are imported only when they are used.
 """
 
 from __future__ import annotations
@@ -49,6 +49,8 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
     #: Imports the code that stores a job with keys, if `connect` does not. An app with such tasks calls it whenever
     #: it uses its broker, because a later enqueue from a finalizer or a signal handler may be unable to import.
     load_gate: Callable[[], None] = lambda: None
+    #: The modules that take a worker longest to import.
+    worker_modules: tuple[str, ...] = ()
 
     #: The names of the URL's options. None: the options are ignored.
     options: frozenset[str] | None = None
@@ -72,6 +74,8 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
     #: The jobs are in a database that the application can open too. Its transactions can then contain an enqueue,
     #: and reading a job's history costs one query.
     is_database: bool = False
+    #: The most jobs that an executor should hold. It is lower if the broker cannot bound a batch in bytes.
+    most_held: int = 1024
     #: OpenTelemetry's `messaging.system`.
     messaging_system: str = "dibs"
 
@@ -142,6 +146,7 @@ _POSTGRES = Scheme(
     options=postgres_options.OPTIONS,
     check=postgres_options.check,
     write_schema=_write_postgres_schema,
+    worker_modules=("dibs.brokers.postgres.engine", "dibs.brokers.postgres.consumer.consumer"),
     port=5432,
     is_libpq=True,
     suffix=r"(?s:.*)",
@@ -154,11 +159,13 @@ _AMQP = Scheme(
     driver=Driver(
         module="pika", extra="rabbitmq", if_missing="amqp:// URLs need the RabbitMQ client, which is not installed."
     ),
+    worker_modules=("dibs.brokers.rabbitmq.broker", "dibs.brokers.rabbitmq.gate.consumer.consumer"),
     options=_AMQP_OPTIONS,
     path_options=("cacert", "cert", "key", "index"),
     check=_check_rabbitmq,
     with_tls="amqps",
     port=5672,
+    most_held=256,
     messaging_system="rabbitmq",
 )
 
@@ -167,6 +174,11 @@ SCHEMES: Mapping[str, Scheme] = {
     "sqlite": Scheme(
         connect=_connect_sqlite,
         load_gate=_load_sqlite_gate,
+        worker_modules=(
+            "dibs.brokers.sqlite.engine",
+            "dibs.brokers.sqlite.consumer.worker_session",
+            "dibs.brokers.sql.consumer.consumer",
+        ),
         examples=("sqlite:///file.db", "sqlite:////absolute/file.db"),
         options=frozenset({"unsafe_fs", "share"}),
         is_file=True,

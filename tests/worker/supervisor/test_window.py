@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from dibs.model.message import Delivery, Message
+from dibs.worker.executor.ipc import HOLD_SECONDS
 from dibs.worker.frames import Setup
+from dibs.worker.supervisor.executors import handle
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.prefetch import MOST, RECALL_AFTER, PrefetchWindow, most_held
 
 pytestmark = pytest.mark.core
+
+DELIVERY = Delivery(message=Message(body=b"", queue="q", id="a", task="t"), receipt="a")
 
 
 def end_jobs(window: PrefetchWindow, count: int, *, gap: float) -> None:
@@ -98,6 +104,27 @@ def test_what_is_held_ahead_is_done_within_a_moment() -> None:
         assert (window.size - 8) * gap <= 0.021
 
 
+@pytest.mark.parametrize(("gap", "ahead"), [(0.0102, 2), (0.012, 1), (0.019, 1), (0.021, 0)])
+def test_two_jobs_of_a_little_over_10_ms_are_prefetched(gap, ahead):
+    window = PrefetchWindow(1)
+
+    end_jobs(window, 200, gap=gap)
+
+    assert window.size == 1 + ahead
+
+
+@pytest.mark.parametrize(("gap", "keeps_room"), [(0.002, True), (0.02, False)])
+def test_a_window_keeps_the_room_that_is_being_claimed_unless_it_is_far_too_large(gap, keeps_room):
+    window = PrefetchWindow(1)
+    end_jobs(window, 3000, gap=0.0001)
+    before = window.size
+
+    end_jobs(window, 3, gap=gap)
+
+    assert window.size < before
+    assert (window.size == before - 3) == keeps_room
+
+
 def test_what_is_ahead_of_a_long_job_is_stale_and_what_fills_the_slots_is_not() -> None:
     window = PrefetchWindow(2)
     window.begin(100.0)
@@ -109,20 +136,37 @@ def test_what_is_ahead_of_a_long_job_is_stale_and_what_fills_the_slots_is_not() 
     assert window.timeout(3, 100.0) == pytest.approx(RECALL_AFTER)
 
 
-def test_an_idle_slot_beside_a_long_job_does_not_count_as_a_slow_job():
-    executor = ExecutorHandle(Setup("tests.crash.tasks:app", "memory://", 2))
-    delivery = Delivery(message=Message(body=b"", queue="q", id="a", task="t"), receipt="a")
-    try:
-        executor.start(iter([1]), [delivery])
-        executor.window.progress = long_ago = executor.window.progress - 60
+@pytest.fixture
+def executor():
+    made = ExecutorHandle(Setup("tests.crash.tasks:app", "memory://", 2))
+    yield made
+    made.process.kill()
+    made.process.reap(is_waiting=True)
+    made.close()
 
-        executor.start(iter([2]), [delivery])
 
-        assert executor.window.progress > long_ago
-    finally:
-        executor.process.kill()
-        executor.process.reap(is_waiting=True)
-        executor.close()
+def test_an_idle_slot_beside_a_long_job_does_not_count_as_a_slow_job(executor):
+    executor.start(iter([1]), [DELIVERY])
+    executor.window.progress = long_ago = executor.window.progress - 60
+
+    executor.start(iter([2]), [DELIVERY])
+
+    assert executor.window.progress > long_ago
+
+
+def test_before_a_long_job_an_outcome_waits_for_25_ms_at_most_and_the_jobs_behind_it_for_40(executor, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr(handle, "time", clock)
+    executor.start(iter(range(4)), [DELIVERY] * 4)
+    read_at = executor.mirror_due
+
+    clock.monotonic = lambda: read_at
+    executor.finish(0)
+    executor.advance(with_mirror=True)
+
+    assert HOLD_SECONDS < read_at < 0.025
+    assert executor.window.progress == pytest.approx(HOLD_SECONDS)  # a later end would have sent the batch
+    assert executor.window.is_stale(3, 0.04)
 
 
 def test_outcomes_accumulate_until_a_quarter_of_the_prefetched_jobs_have_ended():

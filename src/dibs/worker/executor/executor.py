@@ -14,6 +14,7 @@ from contextvars import Context, copy_context
 from typing import Any, NoReturn
 
 from dibs.app import Dibs, hooks_of, make_runner
+from dibs.brokers.url import scheme_of
 from dibs.client.state import state_of
 from dibs.errors import SecretError
 from dibs.execution.hooks import name_of
@@ -164,6 +165,7 @@ class Executor:
         address = state_of(app).connection.locate()
         if address.login is not None:
             serve_logins(self.link, address.login)
+        self.link.largest_batch = scheme_of(absolute_url(app)).most_held // 3
         self.link.on_reconcile = functools.partial(self._on_reconcile, copy_context())
         self.link.send(
             Ready(

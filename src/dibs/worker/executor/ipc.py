@@ -64,9 +64,11 @@ _READ_BYTES = 64 * 1024
 _DESCRIPTORS = 16
 #: Bound before a preloaded app can patch it with gevent.
 _Socket = socket.socket
-#: Seconds after a batch for which the following reports wait for the next one: a third of the prefetched work.
+#: Seconds after a batch for which the following reports wait for the next one: two thirds of the prefetched work.
 #: Each batch costs the supervisor and the server as much as a hundred short jobs.
-HOLD_SECONDS = 0.007
+HOLD_SECONDS = 0.014
+#: If so many jobs have waited, they are so short that a large batch is worth more than a reserve of jobs.
+AMPLE_JOBS = 64
 
 
 class SupervisorLink:
@@ -94,6 +96,12 @@ class SupervisorLink:
         self._starts: deque[Start] = deque()
         #: See `Starts.may_hold`.
         self._may_hold = False
+        #: Whether `take` has found no job since the last frame of jobs.
+        self._is_dry = True
+        #: Whether `AMPLE_JOBS` waited after that frame.
+        self._is_ample = False
+        #: The most outcomes in a batch. One that filled the window would leave the executor idle until the answer.
+        self.largest_batch = math.inf
         #: The pipe from which permits are read, one at a time.
         self.permits = permits
         keep_private(permits)
@@ -217,11 +225,12 @@ class SupervisorLink:
                     raise TypeError(f"The supervisor sent a {type(frame).__name__}.")
 
     def _add(self, batch: Starts) -> None:
-        if batch.may_hold and not self._starts:
+        if batch.may_hold and self._is_dry:
             self._outbox.begin_batch()
         self._has_jobs, self._may_hold = True, batch.may_hold
         messages = batch.messages if batch.columns is None else batch.columns.messages()
         self._starts += map(Start, count(batch.first), repeat(batch.epoch), messages)
+        self._is_dry, self._is_ample = False, len(self._starts) >= AMPLE_JOBS
 
     @property
     def has_backlog(self) -> bool:
@@ -245,6 +254,7 @@ class SupervisorLink:
             if start.epoch == permit[0]:
                 self._permit = b""
                 return start
+        self._is_dry = True
         if (mirror := self._outbox.mirror) is not None and mirror.extent:
             self._outbox.send()
         return None  # there is no permit, or its frame has not arrived yet
@@ -259,10 +269,19 @@ class SupervisorLink:
             report = Returned(number, run.started, run.ended, outcome.result, run.log or None)
         else:
             report = Finished(number, outcome)
-        if self._may_hold and self._starts:  # `has_backlog` without a call
-            self._outbox.hold(report)
+        outbox = self._outbox
+        if not self._may_hold:
+            outbox.send(report)
+            return
+        outbox.outcomes = outcomes = outbox.outcomes + 1
+        reserve = 1 if self._is_ample else 2 * outcomes  # the jobs that run while the broker answers the batch
+        if len(self._starts) < reserve:
+            self.poll()  # otherwise no batch could be larger than a frame of jobs, and so no claim could grow
+        if len(self._starts) >= reserve and outcomes < self.largest_batch and self._may_hold:
+            outbox.hold(report)
         else:
-            self._outbox.send(report)
+            outbox.begin_batch()
+            outbox.send(report)
 
     def start_timer(self, began: TimerStarted) -> None:
         """Report that a run with a time limit begins."""
@@ -331,10 +350,12 @@ class Outbox:
         self._lock = lock
         #: Has the reports that wait.
         self.mirror: Mirror | None = None
+        #: The runs that have finished since the last `send`. Threads may miscount, which only moves a batch.
+        self.outcomes = 0
         self._hold_end = 0.0
 
     def begin_batch(self) -> None:
-        """Let the first reports of new jobs wait too."""
+        """Let the next reports wait."""
         self._hold_end = monotonic() + HOLD_SECONDS
 
     def hold(self, report: Report) -> None:
@@ -342,13 +363,14 @@ class Outbox:
         with self._lock:
             if monotonic() < self._hold_end and self.mirror is not None and self.mirror.add(report):
                 return
-        self._hold_end = monotonic() + HOLD_SECONDS
+        self.begin_batch()
         self.send(report)
 
     def send(self, *frames: Frame) -> None:
         """Send the reports that wait, and then these frames."""
         try:
             with self._lock:
+                self.outcomes = 0
                 if self.mirror is not None and self.mirror.extent:
                     self._socket.sendall(pack((self.mirror.to_frame(), *frames)))
                     self.mirror.clear()

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import logging
+import os
 from contextlib import closing, suppress
+from importlib import import_module
 
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Consumer, Queue
+from dibs.brokers.url import scheme_of
 from dibs.errors import BadName, BadURL, BrokerError, UnknownQueue
 from dibs.model.names import check_queue_name, family_of, is_family
 from dibs.model.url import Address
@@ -15,6 +18,14 @@ from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.prefetch import most_held
 
 log = logging.getLogger("dibs.worker")
+
+
+def import_broker(url: str | None) -> None:
+    """Import a broker that is named outside the app, while the executors import the app. This opens nothing."""
+    with suppress(BadURL, ImportError):  # `consume` reports it, unless the app names another broker
+        if url := url or os.environ.get("DIBS_URL"):
+            for name in scheme_of(url).worker_modules:
+                import_module(name)
 
 
 def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Broker, Consumer, tuple[str, ...]]:

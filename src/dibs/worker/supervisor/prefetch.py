@@ -11,6 +11,8 @@ from dibs.brokers.url import scheme_of
 
 #: The seconds of work that may be prefetched.
 AHEAD = 0.02
+#: The share of a job by which several jobs may exceed them. Otherwise two jobs of 10 ms would never fit.
+_ROUNDING = 0.2
 #: The assumed seconds between the ends of two jobs, until the gap has been measured.
 _FIRST_GAP = 0.005
 #: Prefetched jobs are requeued after this many seconds without a job ending: half of the 50 ms that P5 allows.
@@ -19,10 +21,12 @@ RECALL_AFTER = 0.025
 EVIDENCE = 8
 #: With more prefetched jobs, the mean covers twice their number, so one slow write does not shrink the window.
 _WIDE = 128
+#: With more, the window shrinks only by the jobs that have ended, unless it is half too large.
+_MANY = 32
 #: Prefetched jobs are also requeued after this many times `RECALL_AFTER`, even if jobs keep ending.
 _MOST_WAITS = 10
-#: The maximum number of jobs that an executor holds, and that on a broker whose batches are not bounded in bytes.
-MOST, _MOST_UNBOUNDED = 1024, 256
+#: The maximum number of jobs that an executor holds on any broker.
+MOST = 1024
 #: Outcomes accumulate until a quarter of the prefetched jobs should have ended, for at most these seconds. With
 #: longer waits, the executor runs out of jobs while a batch is stored.
 BATCHES, _LONGEST_SLACK = 4, 0.002
@@ -30,7 +34,7 @@ BATCHES, _LONGEST_SLACK = 4, 0.002
 
 def most_held(url: str) -> int:
     """Return the maximum number of jobs that an executor holds on this broker, unless it has more slots."""
-    return MOST if scheme_of(url).is_database else min(MOST, _MOST_UNBOUNDED)
+    return min(MOST, scheme_of(url).most_held)
 
 
 class PrefetchWindow:
@@ -70,8 +74,10 @@ class PrefetchWindow:
         fading = 1 - 1 / (2 * ahead if ahead > _WIDE else EVIDENCE)
         self._mean_gap += (gap - self._mean_gap) * (1 - fading**ends)
         self._streak += ends
-        if ahead * self._mean_gap > AHEAD:
-            self.size, self._streak = self._most, 0
+        if (ahead - _ROUNDING if ahead > 1 else ahead) * self._mean_gap > AHEAD:
+            # A claim for the present room may be under way. If the room shrank, its surplus would be requeued.
+            kept = min(self.size - ends, self._most * 3 // 2) if ahead > _MANY else 0
+            self.size, self._streak = max(self._most, kept), 0
         elif ahead > _WIDE:
             self.size = min(self.size + ends, self._most)
         while self._streak >= (proof := max(EVIDENCE, self.size)):
@@ -80,7 +86,8 @@ class PrefetchWindow:
     @property
     def _most(self) -> int:
         """The slots, plus the number of jobs that end within `AHEAD` seconds at the recent speed."""
-        return max(self._slots, min(self.most, self._slots + int(AHEAD / max(self._mean_gap, 1e-6))))
+        jobs = AHEAD / max(self._mean_gap, 1e-6)
+        return max(self._slots, min(self.most, self._slots + int(jobs + _ROUNDING if jobs > 1 else jobs)))
 
     def fall_back(self) -> None:
         """Stop prefetching until short jobs show again that it delays nothing."""

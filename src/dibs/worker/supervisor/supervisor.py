@@ -58,6 +58,7 @@ from dibs.worker.options import WorkerOptions
 from dibs.worker.supervisor.backoff import RetryPause
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import HeldJobCanceller, final
+from dibs.worker.supervisor.consuming import import_broker
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit, make_room_for
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.executors.slow_starts import SlowStarts
@@ -178,6 +179,7 @@ class Supervisor:
             gc.set_threshold(_COLLECT_AFTER)
             try:
                 self._replace()
+                import_broker(self._url)
                 while not (self._shutdown.is_begun and self._shutdown.must_exit(is_idle=self._is_idle)):
                     self._turn()
             finally:
@@ -401,10 +403,8 @@ class Supervisor:
                 self._on_frame(executor, frame)
         if returned or timers:
             self._on_batch(executor, returned, timers)
-        pause = self._spawn_pause
-        if (
-            executor.advance() and pause.seconds and executor.process.started >= pause.began
-        ):  # older ones prove nothing
+        pause, has_ended = self._spawn_pause, executor.advance(with_mirror=with_mirror)
+        if has_ended and pause.seconds and executor.process.started >= pause.began:  # older ones prove nothing
             pause.reset()
 
     def _on_frame(self, executor: ExecutorHandle, frame: Frame) -> None:

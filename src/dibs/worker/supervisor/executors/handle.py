@@ -31,9 +31,11 @@ from dibs.worker.supervisor.prefetch import PrefetchWindow
 #: An executor gets no more prefetched jobs once the bodies of its jobs have this many bytes.
 _AHEAD_BYTES = 8 * 1024 * 1024
 #: From this many prefetched jobs on, an executor may send its reports in batches.
-_BACKLOG = 8
+_BACKLOG = 2
 #: Seconds of silence after which its mirror is read. The pause then doubles, up to the second value.
-_FIRST_READ, _LONGEST_READ = 0.012, 1.0
+_FIRST_READ, _LONGEST_READ = 0.023, 1.0
+#: By then, a batch is overdue by these seconds. No run has ended in them, or it would have sent the batch.
+_OVERDUE = 0.009
 
 
 class ExecutorHandle:
@@ -141,11 +143,11 @@ class ExecutorHandle:
         if self.finished and self.finished + len(self.running) >= max_jobs and len(self.running) < self.slots:
             self.lifecycle.retire_at_limit(f"{max_jobs} jobs")
 
-    def advance(self) -> bool:
+    def advance(self, *, with_mirror: bool) -> bool:
         """Update the prefetch window and `mirror_due` after a read. Return whether any runs have ended."""
         ends, self._unseen, now = self._unseen, 0, time.monotonic()
         if ends:
-            self.window.advance(now, ends)
+            self.window.advance(max(self.window.progress, now - _OVERDUE) if with_mirror else now, ends)
         if self.mirror_due < math.inf:
             silence = now - self.window.progress
             self.mirror_due = now + min(max(_FIRST_READ, silence), _LONGEST_READ) if self.running else math.inf
