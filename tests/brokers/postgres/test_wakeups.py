@@ -110,6 +110,50 @@ def test_polling_slows_down_to_once_a_second_and_news_speeds_it_up(monkeypatch, 
     assert polling.due == now + first[0]
 
 
+@pytest.mark.parametrize(("is_notified", "pause"), [(True, 0.2), (False, 0.002)])
+def test_after_a_quiet_poll_a_worker_still_asks_five_times_a_second(monkeypatch, is_notified, pause):
+    monkeypatch.setattr(wakeups, "time", type("Clock", (), {"monotonic": lambda: 0.0}))
+    polling = wakeups.Polling(is_notified=is_notified)
+
+    polling.win()
+    polling.plan(3600.0, is_quiet=True)
+
+    assert polling.due == pause
+
+
+@pytest.mark.parametrize(
+    ("gap", "length", "is_imminent"), [(0.05, 0.001, True), (0.005, 0.001, False), (0.05, 0.02, False)]
+)
+def test_only_the_outcome_of_a_short_and_lone_job_takes_the_next_poll_along(monkeypatch, gap, length, is_imminent):
+    now = 0.0
+    monkeypatch.setattr(wakeups, "time", type("Clock", (), {"monotonic": lambda: now}))
+    polling = wakeups.Polling(is_notified=True)
+    polling.win()
+    now += gap
+    polling.win()
+    polling.plan(3600.0)
+
+    now += length
+    if now >= polling.due:
+        polling.plan(3600.0)
+
+    assert polling.is_imminent == is_imminent
+
+
+def test_a_poll_is_not_quiet_while_a_transaction_may_have_left_out_its_notification(postgres_world):
+    with closing(Dibs(postgres_world.url)) as app, closing(postgres_world.connect(autocommit=False)) as caller:
+        task = app.task(name="t", queue="a")(lambda: None)
+        consumer = app.broker.consume(["a"], limit=1)
+        claimer = consumer._thread._consumer.claimer
+        app.enqueue_in(caller, [task.prepare()])
+        consumer._thread._polling.hurry()
+
+        assert consumer.receive(1) == []
+        assert not claimer.is_quiet
+        caller.rollback()
+        until(lambda: consumer.receive(1) == [] and claimer.is_quiet)  # autovacuum may write
+
+
 @pytest.mark.parametrize(("workers", "longest"), [(1, 0), (4, 0), (10, 0.06), (100, 0.2)])
 def test_a_worker_of_a_fleet_rests_after_wakeups_in_vain_until_it_wins(monkeypatch, workers, longest):
     monkeypatch.setattr(wakeups, "time", type("Clock", (), {"monotonic": lambda: 0.0}))

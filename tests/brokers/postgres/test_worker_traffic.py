@@ -51,6 +51,48 @@ def test_a_settle_and_the_next_claim_share_one_round_trip(postgres_world, queues
     assert [served.count(queue) for queue in queues] == [21 // len(queues)] * len(queues)
 
 
+@pytest.mark.usefixtures("no_upkeep", "no_polling")
+@pytest.mark.parametrize(("queues", "cost"), [("a", 1), ("abcde", 2)])
+def test_a_poll_of_few_queues_shares_that_round_trip(postgres_world, monkeypatch, queues, cost):
+    monkeypatch.setattr(fast_path, "_POLL_LASTS", 0.0)
+    broker = postgres_world.open()
+    broker.send([job("a") for _ in range(10)])
+    consumer = broker.consume(list(queues), limit=1)
+    (delivery,) = consumer.receive(1)
+    consumer.run_in_background()
+    claimer, connection = consumer._thread._consumer.claimer, consumer._thread._session.connection
+    monkeypatch.setattr(fast_path, "_POLL_LASTS", HOUR)
+    costs = []
+
+    for _ in range(5):
+        before, claimer._next_poll = connection.round_trips, 0.0
+        consumer.settle([(delivery, Done(b"1"))])
+        (delivery,) = receive(consumer, 1)
+        consumer._mailbox.wait(consumer._mailbox.post(), HOUR)  # until the turn has ended
+        costs.append(connection.round_trips - before)
+        assert not claimer.is_poll_due
+
+    assert min(costs) == cost
+
+
+@pytest.mark.usefixtures("no_upkeep", "no_polling")
+def test_a_poll_that_travels_with_an_outcome_finds_a_job_that_was_not_announced(postgres_world, monkeypatch):
+    consumer = postgres_world.open().consume(["a"], limit=2)
+    postgres_world.open().send([job("a")])
+    (delivery,) = receive(consumer, 1)
+    consumer.run_in_background()
+    assert consumer.receive(1) == []
+    for _ in range(2):  # until the notification has been answered
+        consumer._mailbox.wait(consumer._mailbox.post(), HOUR)
+    postgres_world.open(postgres_world.url + "?notify=off").send([silent := job("a")])
+    monkeypatch.setattr(wakeups.Polling, "is_imminent", True)
+    consumer._thread._session.jobs.was_alone = True  # whatever autovacuum did
+
+    consumer.settle([(delivery, Done(b"1"))])
+
+    assert [each.message.id for each in receive(consumer, 1)] == [silent.id]
+
+
 @pytest.mark.usefixtures("no_upkeep")
 def test_a_worker_without_room_sets_no_timer_for_a_poll(postgres_world, monkeypatch):
     waits = []

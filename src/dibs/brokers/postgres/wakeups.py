@@ -33,7 +33,7 @@ FEW_WORKERS = 4
 #: Each further worker adds these seconds to a rest, and to the pauses of a resting worker that gets no notification.
 _REST_PER_WORKER = 0.01
 
-_WAKE = "SELECT dibs_wake_2(queue) FROM unnest(CAST(? AS text[])) AS queue"
+WAKE = "SELECT dibs_wake_2(queue) FROM unnest(CAST(? AS text[])) AS queue"
 WAKE_WAITERS = "SELECT dibs_wake_waiters_1()"
 TELL = "SELECT pg_notify('dibs', ?)"
 
@@ -41,7 +41,7 @@ TELL = "SELECT pg_notify('dibs', ?)"
 def notify(connection: Connection, changes: Changes) -> None:
     """Queue the notifications for these changes. The caller sends them."""
     if queues := {queue for queues, _ in changes.wakeups for queue in queues}:
-        connection.execute(_WAKE, (list(queues),))
+        connection.execute(WAKE, (list(queues),))
     if changes.ended or changes.done:
         connection.execute(WAKE_WAITERS)
     if changes.cancelling:
@@ -69,6 +69,14 @@ class Polling:
         self._missed_timers, self._timer = 0, math.inf
         #: While it rests, it answers once in this many seconds, and each worker does so at other moments.
         self._rest, self._phase = 0.0, random.random()
+        #: The monotonic time of the last `win`, and whether a first pause had passed since the one before.
+        self._won, self._is_sparse = -math.inf, False
+
+    @property
+    def is_imminent(self) -> bool:
+        """Whether the quick polls after a job are about to begin. If jobs come fast, the next one postpones them."""
+        is_near = self.due <= time.monotonic() + self._shortest
+        return is_near and self._is_sparse and self._is_notified and not self._is_called
 
     def postpone(self, moment: float) -> float:
         """Return the monotonic time at which to answer an event that wakes all workers at this one."""
@@ -89,6 +97,7 @@ class Polling:
     def win(self) -> None:
         """Record a claim that got jobs, or an outcome that may have made one ready."""
         self.hurry()
+        self._won, self._is_sparse = self._active, self._active > self._won + self._shortest
         self._misses, self._is_called, self._rest = 0, False, 0.0
         self._missed_timers, self._timer = 0, math.inf
 
@@ -113,9 +122,17 @@ class Polling:
         """Poll at once, and begin with short pauses again."""
         self._pause, self._active, self.due = self._shortest, time.monotonic(), 0.0
 
-    def plan(self, at_most: float, *, is_timer: bool = False) -> None:
-        """Set `due` after a poll. With `is_timer`, all workers know that a job is due in `at_most` seconds."""
+    def plan(self, at_most: float, *, is_timer: bool = False, is_quiet: bool = False) -> None:
+        """Set `due` after a poll.
+
+        Args:
+            at_most: the longest pause, in seconds.
+            is_timer: all workers know that a job is due then.
+            is_quiet: see `PipeliningClaimer.is_quiet`. The next job will be announced, so no quick polls follow.
+        """
         now = time.monotonic()
+        if is_quiet and self._is_notified:
+            self._pause = max(self._pause, _USUAL)
         # A rate never makes up for a late start, so a timer is left only to workers that have taken the last ones.
         is_left = self._is_called or (is_timer and self._missed_timers >= _MISSES)
         self.due = min(now + self._pause, self.postpone(now + at_most) if is_left else now + at_most)

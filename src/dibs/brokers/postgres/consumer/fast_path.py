@@ -24,6 +24,7 @@ from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.job_table import QueueHead
 from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.sql.transitions import Transaction, transaction
+from dibs.brokers.tables.connection import Cursor
 from dibs.errors import BrokerError
 from dibs.model.headers import FLOW
 from dibs.model.message import Delivery
@@ -32,6 +33,8 @@ from dibs.outcome import FannedOut
 #: Seconds for which claims go on without a poll of all queues. A unique or limited job, or one that no notification
 #: announced, can wait that long behind a stream of plain jobs.
 _POLL_LASTS = 0.1
+#: A poll of more queues would delay the outcomes with which it travels.
+_FEW_QUEUES = 4
 # A recovery locks the worker's row and then all flows, so a settle must not lock its flows first.
 _KEEP_WORKER = "SELECT FROM dibs_workers WHERE id = ? FOR KEY SHARE"
 
@@ -53,6 +56,8 @@ class PipeliningClaimer(Claimer):
         self.answered: Sequence[Delivery] = []
         #: The last claims may have stopped at their bound in bytes.
         self.is_cut = False
+        #: The last poll has found no job, and no open transaction that could add one without a notification.
+        self.is_quiet = False
 
     @property
     def may_skip_poll(self) -> bool:
@@ -100,10 +105,27 @@ class PipeliningClaimer(Claimer):
             self._promising.append(self._promising.pop(0))
         self.state.has_room = not self._promising
 
+    @property
+    def is_poll_due(self) -> bool:
+        """See `_POLL_LASTS`."""
+        return time.monotonic() >= self._next_poll
+
     def poll_if_due(self) -> None:
         """Find the work that `send_claims` does not know of, if it is time. Call it after passing its jobs on."""
-        if time.monotonic() >= self._next_poll:
+        if self.is_poll_due:
             self._poll()
+
+    def send_poll(self) -> Cursor | None:
+        """Queue a poll for `read_poll`, unless it needs a round trip of its own."""
+        if len(self.queues) > _FEW_QUEUES or self.parked.queues or self.is_strict:
+            return None
+        return self._jobs.send_peek(self._connection, self.queues)
+
+    def read_poll(self, sent: Cursor) -> bool:
+        """Read the answer to `send_poll`, and tell whether it has found anything to claim."""
+        self._poll(self._jobs.read_heads(sent))
+        self.state.on_claim(has_room=not self._promising, is_idle=True, has_more=self.parked.has_more)
+        return bool(self._promising or self.parked.queues)
 
     @property
     def has_calls_to_admit(self) -> bool:
@@ -118,8 +140,9 @@ class PipeliningClaimer(Claimer):
             with transaction(self._session, self._prefix) as changing:
                 self.parked.admit(changing)
 
-    def _poll(self) -> tuple[list[str], list[str]]:
-        ready, due = super()._poll()
+    def _poll(self, heads: list[QueueHead] | None = None) -> tuple[list[str], list[str]]:
+        ready, due = super()._poll(heads)
+        self.is_quiet = self._jobs.was_alone and not ready and self.state.may_exchange  # so no job is parked
         self._promising = [queue for queue in self._promising if queue in ready]
         self.expect(ready)
         self._next_poll = time.monotonic() + _POLL_LASTS

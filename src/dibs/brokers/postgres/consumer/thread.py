@@ -26,6 +26,7 @@ from dibs.brokers.sql.claimed_rows import FREE_JOBS
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
 from dibs.brokers.sql.split_batch import SplitBatch, split
 from dibs.brokers.sql.workers import Receipt
+from dibs.brokers.tables.connection import Cursor
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost, StoreGone
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.backoff import Backoff
@@ -223,7 +224,7 @@ class ConsumerThread:
             self._mailbox.wake_caller()
 
     def _exchange(self) -> None:
-        """Record the outcomes, and claim. Few simple outcomes share the claim's round trip, and many follow it."""
+        """Record the outcomes, and claim. Few simple outcomes share their round trip with the claim and a poll."""
         mailbox, consumer, claimer = self._mailbox, self._consumer, self._consumer.claimer
         consumer.settles_at_once = mailbox.is_in_background
         batch = split(self._requests.outcomes)
@@ -232,11 +233,16 @@ class ConsumerThread:
             self._record(batch)
         # After a failure the outcomes travel alone, so that the error of a claim cannot bury a job.
         room = mailbox.room if mailbox.is_in_background and not self._failures else 0
+        may_poll = room and self._requests.outcomes and not is_backlog
         if not (room and claimer.may_skip_poll):
+            saves_polls = may_poll and self._polling.is_imminent and self._session.jobs.was_alone
+            poll = claimer.send_poll() if saves_polls else None
             self._record(batch)
+            self._read_poll(poll)
             return
         # A larger claim costs the server more, even for one job. If this one is full, the next turn claims the rest.
         claimer.send_claims(min(room, FREE_JOBS if self._has_drained and not is_backlog else _LARGEST_CLAIM))
+        poll = claimer.send_poll() if may_poll and claimer.is_poll_due else None
         goes_ahead = is_backlog and bool(self._requests.outcomes)
         if goes_ahead:
             with self._session.connection.sending_ahead(self._pass_on_early):
@@ -245,11 +251,21 @@ class ConsumerThread:
             self._record(batch)
         if claimed := claimer.collect_claims():
             mailbox.put(consumer.inspect(consumer.without_paused(claimed)), is_cut=claimer.is_cut)
+        self._read_poll(poll)
         self._has_drained = not claimer.may_skip_poll
         if claimed or goes_ahead:
             self._polling.win()
             self._polling.plan(math.inf)
             claimer.poll_if_due()
+
+    def _read_poll(self, poll: Cursor | None) -> None:
+        """Read a poll that has travelled with outcomes."""
+        if poll is None:
+            return
+        if self._consumer.claimer.read_poll(poll):
+            self._polling.hurry()
+        elif self._consumer.claimer.is_quiet or time.monotonic() >= self._polling.due:
+            self._plan_poll()
 
     def _pass_on_early(self) -> None:
         """Give the caller the claimed jobs while the server records the outcomes."""
@@ -318,8 +334,12 @@ class ConsumerThread:
         else:
             self._polling.miss(consumer.fewest_workers, backs_off=parked.backs_off, has_lost=parked.has_lost)
         if len(claimed) < room:
-            timeout = consumer.timeout()
-            self._polling.plan(timeout, is_timer=timeout >= consumer.until_due() and not parked.backs_off)
+            self._plan_poll()
+
+    def _plan_poll(self) -> None:
+        claimer, timeout = self._consumer.claimer, self._consumer.timeout()
+        is_timer = timeout >= self._consumer.until_due() and not claimer.parked.backs_off
+        self._polling.plan(timeout, is_timer=is_timer, is_quiet=claimer.is_quiet)
 
     def _keep_lease(self) -> None:
         if self._session.heartbeat():

@@ -14,7 +14,10 @@ from dibs.brokers.postgres.consumer.depths import PostgresDepths
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.tables import gate_snapshot, gate_table, job_table
+from dibs.brokers.sql.consumer import pruner
 from dibs.brokers.sql.engine import WorkerSession
+from dibs.brokers.sql.reconciling import catalogs
+from dibs.brokers.sql.schedules import scheduler
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import Receipt, Worker, receipts_of
 from dibs.brokers.tables.ledger.queue_stats import Begun
@@ -30,9 +33,11 @@ _SURVEY_EVERY, _SURVEYED = 0.2, 16
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = f"SELECT seq, receipt FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
+#: These are prepared. Their plan may date from empty tables, so a test checks that it suits full ones too.
 _FREQUENT = (
     *(*job_table.FREQUENT, *gate_table.FREQUENT, *gate_snapshot.FREQUENT),
-    *(lease.HEARTBEAT, recovery.SUSPECTS, wakeups.WAKE_WAITERS),
+    *(lease.HEARTBEAT, recovery.SUSPECTS, wakeups.WAKE, wakeups.WAKE_WAITERS),
+    *(pruner.LEFTOVERS, scheduler.PEEK, catalogs.VERSION),
 )
 
 

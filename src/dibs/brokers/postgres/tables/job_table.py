@@ -68,9 +68,10 @@ _INSERT = "SELECT dibs_insert_or_fail_1(?)"
 _INSERT_BODY = (
     "INSERT INTO dibs_bodies (job, body) VALUES (?, ?) ON CONFLICT (job) DO UPDATE SET body = excluded.body"
 )
+# The last column is true if no earlier transaction is still writing, in any database of the server.
 _PEEK = f"""
 SELECT queue, has_ready, due, bookmark, dibs_gate_news_1(queue, (CAST(?3 AS text[]))[array_position(?1, queue)]),
-       {pause_table.ANY}
+       {pause_table.ANY}, age(CAST(pg_snapshot_xmin(pg_current_snapshot()) AS xid)) <= 0
 FROM dibs_peek_1(?1, ?2)
 """
 _CLAIM = "SELECT * FROM dibs_claim_1(?, ?, ?, ?, ?)"
@@ -79,8 +80,6 @@ _TAKE_PENDING = f"SELECT * FROM dibs_take_pending_1(?, '{{{STALLED}, {PENDING}}}
 _SETTLE = "SELECT dibs_settle_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _SETTLE_MANY = "SELECT dibs_settle_2(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _FINISH = "SELECT dibs_finish_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-#: A busy worker sends these all the time.
-FREQUENT = _PEEK, _CLAIM, _CLAIM_MANY, _SETTLE, _SETTLE_MANY, _FINISH
 
 # Served by the primary keys.
 _RESTART = "UPDATE dibs_states SET started = ? WHERE seq = ? AND receipt = ?"
@@ -232,6 +231,8 @@ SELECT 1 FROM dibs_finished WHERE state = ? AND ended + keep >= ? AND ended + ke
 """
 _PRUNE = "SELECT cardinality(ids), last FROM dibs_prune_1(?, ?, ?, ?)"
 _FORGET = "SELECT dibs_forget_1(?)"
+#: A worker sends these all the time.
+FREQUENT = _PEEK, _CLAIM, _CLAIM_MANY, _SETTLE, _SETTLE_MANY, _FINISH, _FORGETTABLE, _FORGET
 # Served by dibs_minutes_in_order.
 _MERGE_MINUTE = """
 WITH gone AS (
@@ -278,6 +279,8 @@ class PostgresJobTable(JobTable):
         self._sent: dict[_Claim, _Sent] = {}
         #: `QueueHead.has_pauses`, as the last claim saw it.
         self.has_pauses = 0
+        #: No transaction was writing during the last `peek`, so none that has left out its notification is open.
+        self.was_alone = False
         #: The minute of the last outcomes, and the queues that have had any in it.
         self._minute = 0
         self._tallied: set[str] = set()
@@ -338,8 +341,8 @@ class PostgresJobTable(JobTable):
     def read_heads(self, found: Cursor) -> list[QueueHead]:
         """Return the result of `send_peek`."""
         heads = []
-        for queue, has_ready, due, bookmark, has_news, has_pauses in found:
-            self._bookmarks[queue] = bookmark
+        for queue, has_ready, due, bookmark, has_news, has_pauses, is_alone in found:
+            self._bookmarks[queue], self.was_alone = bookmark, is_alone
             heads.append(QueueHead(queue, has_ready, due, self._snapshots.has_parked(queue, has_news), has_pauses))
         return heads
 

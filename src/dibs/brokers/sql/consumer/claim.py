@@ -125,10 +125,14 @@ class Claimer:
             return []
         return self.without_paused(self._session.claim(functools.partial(self._take, ready, due), limit))
 
-    def _poll(self) -> tuple[list[str], list[str]]:
-        """Return the queues that have ungated jobs to claim, and those among them that have due ones."""
+    def _poll(self, heads: list[QueueHead] | None = None) -> tuple[list[str], list[str]]:
+        """Return the queues that have ungated jobs to claim, and those among them that have due ones.
+
+        Args:
+            heads: the result of a peek that has just been answered.
+        """
         with self._session.read():
-            heads = self._peek()
+            heads = self._peek() if heads is None else heads
             now = self._jobs.now()
             times = self.parked.poll(heads, now)
         return self.state.on_poll(heads, times, now)

@@ -37,7 +37,7 @@ _READ = f"""
 SELECT CASE WHEN id NOT IN (SELECT value FROM json_each(?2)) THEN coalesce(member, schedules) END, revision, {COLUMNS}
 FROM {_WORKERS} ORDER BY id
 """  # noqa: S608
-_VERSION = f"""
+VERSION = f"""
 SELECT count(*) || '/' || count(revision) || '/' || sum(id) || '/' || sum(coalesce(revision, 0)) FROM {_WORKERS}
 """  # noqa: S608
 
@@ -89,7 +89,7 @@ def leave(connection: Connection, worker: int) -> None:
 
 def version(connection: Connection, prefix: str) -> str:
     """Return a text that changes with the result of `Reader.read`."""
-    return connection.execute(_VERSION, (prefix,)).fetchall()[0][0] or ""
+    return connection.execute(VERSION, (prefix,)).fetchall()[0][0] or ""
 
 
 class Reader:
