@@ -202,7 +202,7 @@ dist: $(VENV)/.installed-dev ## Build the source distribution and the wheel into
 reference: $(VENV)/.installed-dev ## Regenerate the reference pages from docstrings, help texts and metrics
 	$(BIN)/python -m tools.reference
 
-bench: servers $(VENV)/.installed-dev ## Benchmark dibs and other queues, and write the benchmarks page (40 minutes)
+bench: servers $(VENV)/.installed-dev ## Benchmark dibs and other queues, and write the benchmarks page (90 minutes)
 	$(BIN)/python -m bench $(if $(ARGS),$(ARGS),--docs docs/background)
 
 format: $(VENV)/.installed-dev ## Format the code and fix what ruff can fix

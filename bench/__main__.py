@@ -22,6 +22,7 @@ from bench.runner import Runner
 from bench.scenario import FULL, QUICK, Part, Scenario
 from bench.scenarios import SCENARIOS
 from bench.systems import SYSTEMS
+from bench.targets import TARGETS
 
 _EPILOG = """\
 Everything that is set up stays below --folder: an environment for each peer, private servers, and results.json.
@@ -29,8 +30,13 @@ What jobs write goes to shared memory. Let the machine do nothing else meanwhile
 """
 #: Who takes part in a quick run, if nobody is named.
 _SMOKE = "dibs,dibs-rabbitmq,sqlite3,pika-1"
-#: Who takes part otherwise: the queues of the page.
-_QUEUES = [system for system in SYSTEMS.values() if system.kind in SHOWN]
+#: The metrics of the page for each of its queues, and those of the targets for the systems that they compare.
+_PUBLISHED = {
+    *((key, name) for key in FIGURES.values() for name in SYSTEMS if SYSTEMS[name].kind in SHOWN),
+    *((target.metric, name) for target in TARGETS for name in (target.system, target.other)),
+}
+#: Who takes part otherwise.
+_QUEUES = [system for system in SYSTEMS.values() if any(system.name == name for _, name in _PUBLISHED)]
 _ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 T = TypeVar("T")
@@ -75,6 +81,7 @@ def _runner(options: argparse.Namespace, earlier: Results | None) -> Runner:
         size,
         options.folder.resolve(),
         earlier,
+        wanted=None if options.scenarios or options.systems or options.quick else _PUBLISHED,
     )
     _announce(runner.expected_seconds(), len(systems), size.rounds)
     return runner
@@ -82,7 +89,7 @@ def _runner(options: argparse.Namespace, earlier: Results | None) -> Runner:
 
 def _published(scenario: Scenario) -> Scenario:
     """Return a scenario with only the parts that give a figure of the benchmarks page."""
-    return _only(scenario, {key for keys in FIGURES.values() for key in keys})
+    return _only(scenario, {key for key, _ in _PUBLISHED})
 
 
 def _only(scenario: Scenario, keys: Collection[str]) -> Scenario:
@@ -128,7 +135,7 @@ def _parser() -> argparse.ArgumentParser:
         "--systems",
         type=partial(_chosen, SYSTEMS),
         metavar="A,B",
-        help=f"these of: {', '.join(SYSTEMS)} (default: all work queues)",
+        help=f"these of: {', '.join(SYSTEMS)} (default: all work queues, and the last release of dibs)",
     )
     parser.add_argument(
         "--scenarios",

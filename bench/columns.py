@@ -1,7 +1,8 @@
-"""The published figures: each is a system's best median among some metrics."""
+"""The published figures: their titles, and the metric of each."""
 
 from __future__ import annotations
 
+from bench.figures import spread
 from bench.results import Results
 from bench.system import Kind, Store, System
 from bench.systems import SYSTEMS
@@ -11,29 +12,29 @@ DRAIN, CPU = "Drain (jobs/s)", "Worker CPU, lone job (ms)"
 SHOWN = (Kind.DIBS, Kind.WEAKER, Kind.PEER)
 #: The columns of the tables that lead the page, with their metrics.
 SPEEDS = {
-    "Enqueue (jobs/s)": ("enqueue.one",),
-    DRAIN: ("drain.executors",),
-    "Latency (ms)": ("latency.p50",),
-    "Memory (MB)": ("latency.memory",),
-    "Recovery (s)": ("redelivery.median",),
+    "Enqueue (jobs/s)": "enqueue.one",
+    DRAIN: "drain.executors",
+    "Latency (ms)": "latency.p50",
+    "Memory (MB)": "latency.memory",
+    "Recovery (s)": "redelivery.median",
 }
 #: Those of each store's second table.
 COSTS = {
-    "Async time (s)": ("waiting.seconds",),
-    "Async memory (MB)": ("waiting.memory",),
-    CPU: ("latency.worker",),
-    "Worker CPU, 10 ms job (ms)": ("cpu.worker",),
-    "Worker CPU, 100 ms job (ms)": ("cpu.worker-long",),
-    "Server CPU, lone job (ms)": ("latency.server",),
-    "Server CPU, 10 ms job (ms)": ("cpu.server",),
-    "Server CPU, 100 ms job (ms)": ("cpu.server-long",),
+    "Async time (s)": "waiting.seconds",
+    "Async memory (MB)": "waiting.memory",
+    CPU: "latency.worker",
+    "Worker CPU, 10 ms job (ms)": "cpu.worker",
+    "Worker CPU, 100 ms job (ms)": "cpu.worker-long",
+    "Server CPU, lone job (ms)": "latency.server",
+    "Server CPU, 10 ms job (ms)": "cpu.server",
+    "Server CPU, 100 ms job (ms)": "cpu.server-long",
 }
 COLUMNS = SPEEDS | COSTS
 #: The columns, and the figures that are shown only where dibs loses.
 FIGURES = COLUMNS | {
-    "Bulk enqueue (jobs/s)": ("enqueue.bulk",),
-    "Enqueue of 100 KiB (jobs/s)": ("enqueue.large",),
-    "Worker startup (ms)": ("latency.first",),
+    "Bulk enqueue (jobs/s)": "enqueue.bulk",
+    "Enqueue of 100 KiB (jobs/s)": "enqueue.large",
+    "Worker startup (ms)": "latency.first",
 }
 MISSING = "–"
 
@@ -45,23 +46,16 @@ def queues(results: Results, store: Store) -> list[System]:
 
 
 def ranking(results: Results, title: str, systems: list[System]) -> list[tuple[System, float]]:
-    """Return the systems that have this figure, each with its best median. The best system comes first."""
-    medians = [
-        (system, median, results.metrics[key].more_is_better)
-        for system in systems
-        for key in FIGURES[title]
-        if (median := results.median(key, system.name)) is not None
-    ]
-    best: dict[str, tuple[System, float]] = {}
-    for system, median, _ in sorted(medians, key=lambda each: -each[1] if each[2] else each[1]):
-        best.setdefault(system.name, (system, median))
-    return list(best.values())
+    """Return the systems that have this figure, each with its median. The best system comes first."""
+    key = FIGURES[title]
+    medians = [(system, median) for system in systems if (median := results.median(key, system.name)) is not None]
+    return sorted(medians, key=lambda each: -each[1] if results.metrics[key].more_is_better else each[1])
 
 
-def cell(results: Results, title: str, system: System) -> str:
+def cell(results: Results, title: str, system: System, *, with_range: bool = False) -> str:
     """Return a figure as text. Without a value, that is the reading's note, such as "over 15 s"."""
-    figures = [results.figure(key, system.name) for key in FIGURES[title]]
-    for _, median in ranking(results, title, [system]):
-        digits = next(results.metrics[key].digits for key in FIGURES[title] if key in results.metrics)
-        return f"{median:,.{digits}f}{', lost jobs' if any(figure.lost for figure in figures) else ''}"
-    return next((note for figure in figures for note in figure.notes), MISSING)
+    figure = results.figure(FIGURES[title], system.name)
+    if figure.median is None:
+        return next(iter(figure.notes), MISSING)
+    number = spread(figure.values if with_range else [figure.median], results.metrics[FIGURES[title]].digits)
+    return f"{number}, lost jobs" if figure.lost else number

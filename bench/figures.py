@@ -31,6 +31,8 @@ class Reading:
     lost: int = 0
     #: What there is to say of it, parted by semicolons; without a value, why.
     note: str = ""
+    #: The machine's speed just before the measurement. See `speed.py`.
+    speed: float | None = None
 
 
 @dataclass(slots=True)
@@ -50,16 +52,6 @@ class Figure:
         return statistics.median(self.values) if self.values else None
 
     @property
-    def lowest(self) -> float:
-        """The smallest value."""
-        return min(self.values)
-
-    @property
-    def highest(self) -> float:
-        """The largest value."""
-        return max(self.values)
-
-    @property
     def lost(self) -> int:
         """Jobs lost in all rounds together."""
         return sum(reading.lost for reading in self.readings)
@@ -68,6 +60,12 @@ class Figure:
     def notes(self) -> list[str]:
         """What was noted, each once, in order."""
         return list(dict.fromkeys(note for reading in self.readings for note in reading.note.split("; ") if note))
+
+
+def spread(values: Sequence[float], digits: int) -> str:
+    """Return the median, with the lowest and the highest if there are several."""
+    median, lowest, highest = (f"{each(values):,.{digits}f}" for each in (statistics.median, min, max))
+    return f"{median} ({lowest} to {highest})" if len(values) > 1 else median
 
 
 def in_turn(things: Sequence[T], turn: int) -> list[T]:

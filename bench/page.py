@@ -10,10 +10,12 @@ from pathlib import Path
 
 from bench.columns import COLUMNS, COSTS, DRAIN, FIGURES, MISSING, SHOWN, SPEEDS, cell, queues, ranking
 from bench.picture import svg
+from bench.report import TARGET_HEADER, speeds, target_rows
 from bench.results import Results, save
 from bench.rig import ROOT
 from bench.system import Kind, Store, System
 from bench.systems import SYSTEMS
+from bench.targets import GOALS
 
 PAGE, PICTURE, RAW = "benchmarks.md", "benchmarks.svg", "benchmarks.json"
 BEGIN, END = "<!-- bench:begin -->", "<!-- bench:end -->"
@@ -56,10 +58,13 @@ def markdown(results: Results) -> str:
             lines += [f"## {store.value}", "", *table]
     lines += ["## Hardware", ""]
     lines += (f"- {name}: {results.conditions[name]}" for name in _CONDITIONS if name in results.conditions)
-    lines += ["", "## More figures", "", f"![Medians by system]({PICTURE})", ""]
+    lines += [*speeds(results), "", "## More figures", "", f"![Medians by system]({PICTURE})", ""]
     for store in Store:
         if details := _details(results, store):
             lines += [f"### Queues on {store.value}", "", *details]
+    if rows := target_rows(results, GOALS):
+        about = "Each ratio compares two systems within a round."
+        lines += ["### Targets", "", about, "", *_table(TARGET_HEADER, rows, texts=5), ""]
     return "\n".join([*lines, "## Where dibs loses", "", *_losses(results)])
 
 
@@ -85,10 +90,7 @@ def _speeds(results: Results, store: Store) -> list[str]:
     """Return a store's first table."""
     systems = queues(results, store)
     titles = _filled(results, SPEEDS, systems)
-    rows = [
-        [_label(each), "yes" if each.keeps_results else "no", *(cell(results, title, each) for title in titles)]
-        for each in systems
-    ]
+    rows = [[_label(each), "yes" if each.keeps_results else "no", *_cells(results, titles, each)] for each in systems]
     return [*_table(["Queue", "Keeps results", *titles], rows, texts=2), ""] if rows else []
 
 
@@ -97,10 +99,14 @@ def _details(results: Results, store: Store) -> list[str]:
     systems = queues(results, store)
     lines = _speeds(results, store) if store is Store.REDIS else []
     if titles := _filled(results, COSTS, systems):
-        rows = [[_label(each), *(cell(results, title, each) for title in titles)] for each in systems]
+        rows = [[_label(each), *_cells(results, titles, each)] for each in systems]
         lines += [*_table(["Queue", *titles], rows, texts=1), ""]
     gaps = [line for system in SYSTEMS.values() if system.store is store for line in _gaps(results, system)]
     return [*lines, *gaps, ""] if gaps else lines
+
+
+def _cells(results: Results, titles: Iterable[str], system: System) -> list[str]:
+    return [cell(results, title, system, with_range=True) for title in titles]
 
 
 def _filled(results: Results, titles: Iterable[str], systems: list[System]) -> list[str]:
@@ -115,7 +121,7 @@ def _gaps(results: Results, system: System) -> Iterator[str]:
     if reason := results.absent.get(system.name):
         yield f"- {system.name} ({system.store.value}) was not run: {reason}"
     reasons = {key: each[system.name] for key, each in results.reasons.items() if system.name in each}
-    empty = [keys[0] for title, keys in COLUMNS.items() if cell(results, title, system) == MISSING]
+    empty = [key for title, key in COLUMNS.items() if cell(results, title, system) == MISSING]
     if lacks := dict.fromkeys(reasons[key] for key in empty if key in reasons and not _is_failure(reasons[key])):
         yield f"- {system.name} {', and '.join(lacks)}."
     for failure in dict.fromkeys(filter(_is_failure, reasons.values())):

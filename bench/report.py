@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 
-from bench.figures import Figure, Metric
+from bench.figures import Figure, Metric, spread
 from bench.results import Results
 from bench.scenarios import SCENARIOS
 from bench.system import Kind, Store, System
 from bench.systems import SYSTEMS
-from bench.targets import NOT_MEASURED, Target, targets
+from bench.targets import NOT_MEASURED, TARGETS, Target
 
 _DIBS = (Kind.DIBS, Kind.WEAKER, Kind.WITHOUT, Kind.RELEASE)
+TARGET_HEADER = ["Broker", "Figure", "Compared with", "Target", "Verdict", "Ratio"]
 _WARNING = "This was a quick run: it shows that all works. Its figures mean nothing."
 
 
@@ -29,10 +30,23 @@ def cell(figure: Figure | None, metric: Metric) -> str:
     lost = f", {figure.lost} lost" if figure.lost else ""
     if figure.median is None:
         return f"none{star}{lost}"
-    spread = ""
-    if len(figure.values) > 1:
-        spread = f" ({_number(figure.lowest, metric)} to {_number(figure.highest, metric)})"
-    return f"{_number(figure.median, metric)}{star}{spread}{lost}"
+    return f"{spread(figure.values, metric.digits)}{star}{lost}"
+
+
+def target_rows(results: Results, targets: Sequence[Target]) -> list[list[str]]:
+    """Return a row under `TARGET_HEADER` for each of these targets that was measured."""
+    rows = []
+    for each in targets:
+        if (verdict := each.verdict(results)) != NOT_MEASURED:
+            ratio = spread(ratios, 2) if (ratios := each.ratios(results)) else "–"
+            rows.append([each.store.value, each.what, each.other, each.bound, verdict, ratio])
+    return rows
+
+
+def speeds(results: Results) -> list[str]:
+    """Return a list item with the machine's speed in each round, if that was recorded."""
+    rounds = "; ".join(spread(each, 0) for each in results.speeds())
+    return [f"- Speed in each round, in million loop steps a second: {rounds}"] if rounds else []
 
 
 def losses(results: Results) -> Iterator[str]:
@@ -66,15 +80,13 @@ def _lines(results: Results) -> Iterator[str]:
     for name, metrics in groupby(found, key=lambda item: _scenario(item[0])):
         yield from _section(results, name, dict(metrics))
     yield from _titled("Targets")
-    shown = [target for target in targets() if target.verdict(results) != NOT_MEASURED]
-    rows = [_target_row(target, results) for target in shown]
-    yield from _table(["Store", "Figure", "Goal", "dibs", ""], rows)
+    yield from _table(TARGET_HEADER, target_rows(results, TARGETS))
     yield from _titled("Where dibs loses")
     yield from [f"- {line}" for line in losses(results)] or ["Nowhere, among what was measured."]
     yield ""
     yield from _titled("What was compared")
     yield from _systems(results)
-    yield from (*(f"- {key}: {value}" for key, value in results.conditions.items()), "")
+    yield from (*(f"- {key}: {value}" for key, value in results.conditions.items()), *speeds(results), "")
 
 
 def _section(results: Results, name: str, metrics: dict[str, Metric]) -> Iterator[str]:
@@ -128,12 +140,6 @@ def _taking_part(results: Results, store: Store) -> list[System]:
 
 def _label(system: System) -> str:
     return f"{system.name} ({system.store.value})"
-
-
-def _target_row(target: Target, results: Results) -> list[str]:
-    value = target.look(results)
-    shown = "–" if value is None else f"{value:,.{0 if value >= 1000 else 2}f}"
-    return [target.store.value, target.what, f"{target.goal:,g} {target.unit}", shown, target.verdict(results)]
 
 
 def _systems(results: Results) -> Iterator[str]:

@@ -42,10 +42,15 @@ class Results:
         """Return the middle of a system's readings; None where there are none."""
         return self.figure(metric, system).median
 
-    def lost(self, system: str) -> int:
-        """Return how many jobs a system lost in all scenarios together."""
-        seen = [by_system[system] for by_system in self.figures.values() if system in by_system]
-        return sum(figure.lost for figure in seen)
+    def speeds(self) -> list[list[float]]:
+        """Return the machine's speeds during each round: one for each reading."""
+        rounds: dict[int, list[float]] = {}
+        for by_system in self.figures.values():
+            for figure in by_system.values():
+                for turn, reading in enumerate(figure.readings):
+                    if reading.speed is not None:
+                        rounds.setdefault(turn, []).append(reading.speed)
+        return [rounds[turn] for turn in sorted(rounds)]
 
     def add(self, metric: str, system: str, reading: Reading) -> None:
         """Take in one reading."""

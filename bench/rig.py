@@ -20,7 +20,7 @@ from pathlib import Path
 from bench.job import WARM_UP
 from bench.processes import Tree
 from bench.records import Record, Records, overlap
-from bench.servers import Servers
+from bench.servers import Servers, dibs_url
 from bench.system import Load, Store, System
 
 #: The checkout: where `bench` is imported from.
@@ -201,6 +201,7 @@ class Rig:
             "BENCH_RECORDS": str(self.records.path),
             "BENCH_ROLE": role,
             "BENCH_URL": self.url,
+            "DIBS_URL": dibs_url(self.system.store, self.url),  # as in a deployment; the worker then starts sooner
             **self._variables,
         }
 

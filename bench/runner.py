@@ -16,12 +16,12 @@ import statistics
 import subprocess
 import sys
 import time
-import timeit
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from pathlib import Path
 
-from bench import venvs
+from bench import speed, venvs
 from bench.results import Results, Unusable, place, save
 from bench.rig import ROOT, MeasurementFailed, Rig, open_rig
 from bench.scenario import Part, Scenario, Size, is_asked, turns, why_not
@@ -46,6 +46,7 @@ class Runner:
         size: how much.
         folder: where environments, servers and stores go.
         results: of a run that was cut off: what it found is not measured again, but what failed is.
+        wanted: the keys of the metrics to measure, each with the name of a system. None: all.
 
     Raises:
         Unusable: the results are of other code.
@@ -58,7 +59,10 @@ class Runner:
         size: Size,
         folder: Path,
         results: Results | None = None,
+        *,
+        wanted: Collection[tuple[str, str]] | None = None,
     ) -> None:
+        self._wanted = wanted
         self._systems = systems
         self._scenarios = scenarios
         self._size = size
@@ -91,8 +95,11 @@ class Runner:
             for scenario in self._scenarios:
                 for system, part in turns(scenario, self._systems, self._size, turn):
                     keys = _keys(scenario, part)
-                    if self._is_missing(system, keys[0], turn):
+                    if self._is_wanted(system, keys) and self._is_missing(system, keys[0], turn):
                         yield system, part, keys
+
+    def _is_wanted(self, system: System, keys: Sequence[str]) -> bool:
+        return self._wanted is None or any((key, system.name) in self._wanted for key in keys)
 
     def _is_missing(self, system: System, key: str, turn: int) -> bool:
         """Tell whether a system has no reading of this round, and is worth asking.
@@ -139,6 +146,7 @@ class Runner:
                 raise MeasurementFailed(f"{name} takes no part in this run.")
             return open_rig(SYSTEMS[name], self._pythons[name], self._servers, self._folder / "stores")
 
+        speed_now = speed.measure()
         try:
             readings = part.measure(opened, self._size)
         except Exception as error:  # noqa: BLE001 -- whatever it is, it is shown, and the others go on
@@ -146,11 +154,11 @@ class Runner:
             _say(f"{keys[0]}: {system.name} failed: {_first_words(error)}")
             return
         for key, metric, reading in zip(keys, part.metrics, readings, strict=True):
-            self.results.add(key, system.name, reading)
+            self.results.add(key, system.name, replace(reading, speed=speed_now))
             value = "none" if reading.value is None else f"{reading.value:,.{metric.digits}f} {metric.unit}"
             lost = f", {reading.lost} lost" if reading.lost else ""
             note = f" ({reading.note})" if reading.note else ""
-            _say(f"{key}: {system.name} {value}{lost}{note}")
+            _say(f"{key}: {system.name} {value}{lost}{note}, at speed {speed_now:.0f}")
 
     def _excuse(self, system: System, keys: Sequence[str], reason: str) -> None:
         for key in keys:
@@ -172,8 +180,7 @@ def _conditions(folder: Path) -> dict[str, str]:
     return {
         "Date": dt.datetime.now(dt.UTC).strftime("%Y-%m-%d %H:%M UTC"),
         "dibs at": _commit(),
-        "Python": f"{platform.python_implementation()} {platform.python_version()}, "
-        f"{_million_steps():.0f} million steps of an empty loop a second",
+        "Python": f"{platform.python_implementation()} {platform.python_version()}",
         "Machine": f"{len(os.sched_getaffinity(0))} cores, {_processor()}, {platform.system()} {platform.release()}",
         "fsync of 4 KiB": f"{_fsync_milliseconds(folder):.2f} ms, appending, on the disk that holds the stores",
         "Load when it began": f"{os.getloadavg()[0]:.2f} processes",
@@ -203,11 +210,6 @@ def _processor() -> str:
             if line.startswith("model name"):
                 return line.partition(":")[2].strip()
     return platform.machine()
-
-
-def _million_steps() -> float:
-    """Return how fast this machine runs Python today, by which runs can be compared."""
-    return 1 / min(timeit.repeat("for _ in range(1_000_000): pass", number=1, repeat=5))
 
 
 def _fsync_milliseconds(folder: Path) -> float:

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from bench.figures import Metric, Reading, in_turn
 from bench.rig import Rig
-from bench.system import Kind, System
+from bench.system import Kind, Store, System
 
 
 class Open(Protocol):
@@ -70,7 +70,7 @@ class Size:
 
 FULL = Size(
     is_quick=False,
-    rounds=3,
+    rounds=5,
     enqueue=200_000,
     enqueue_limit=1.0,
     turns=10,
@@ -150,7 +150,7 @@ class Scenario:
 
 def turns(scenario: Scenario, systems: Sequence[System], size: Size, turn: int) -> list[tuple[System, Part]]:
     """Return who is asked what in one round, in that order: what is compared is measured soon after one another."""
-    asked = [system for system in systems if is_asked(system, scenario)]
+    asked = [system for store in Store for system in systems if system.store is store and is_asked(system, scenario)]
     found: list[tuple[System, Part]] = []
     for part in scenario.parts(size):
         able = [system for system in asked if not why_not(system, scenario, part)]

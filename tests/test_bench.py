@@ -24,19 +24,19 @@ import psycopg
 import pytest
 
 from bench import processes, rest, venvs
-from bench.__main__ import _QUEUES, _parser, _published, main
+from bench.__main__ import _PUBLISHED, _QUEUES, _parser, _published, main
 from bench.apps import sqlite3 as bare
 from bench.apps.kinds import KINDS
 from bench.columns import FIGURES
 from bench.features import kinds
-from bench.figures import Figure, Metric, Reading, in_turn, percentile
+from bench.figures import Figure, Metric, Reading, in_turn, percentile, spread
 from bench.job import RECORD, WARM_UP
 from bench.page import BEGIN, END, headline, markdown, replace_section
 from bench.picture import svg
 from bench.processes import Tree
 from bench.producer import prose
 from bench.records import Drain, Record, Records, after_warm_up, overlap, summary
-from bench.report import cell, losses, text
+from bench.report import cell, losses, target_rows, text
 from bench.results import Results, load, save
 from bench.rig import MeasurementFailed, Produced, Rig, open_rig
 from bench.runner import Runner, _commit, _first_words
@@ -46,7 +46,7 @@ from bench.scenarios.drain import fill
 from bench.servers import Servers
 from bench.system import Load, Store
 from bench.systems import SYSTEMS
-from bench.targets import Target, targets
+from bench.targets import TARGETS, Target
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
@@ -71,9 +71,9 @@ def results(key: str = "drain.slots", /, **medians: float) -> Results:
     return found
 
 
-def target(store: Store, what: str, unit: str = "") -> Target:
-    """Return the only target of that name, with that in its unit."""
-    [found] = [each for each in targets() if each.store is store and each.what == what and unit in each.unit]
+def target(store: Store, what: str) -> Target:
+    """Return the only target of that name."""
+    [found] = [each for each in TARGETS if each.store is store and each.what == what]
     return found
 
 
@@ -83,7 +83,7 @@ def target(store: Store, what: str, unit: str = "") -> Target:
 def test_a_figure_is_the_middle_of_its_readings_with_the_lowest_and_the_highest() -> None:
     found = figure(30.0, 10.0, 20.0)
 
-    assert (found.median, found.lowest, found.highest) == (20.0, 10.0, 30.0)
+    assert (found.median, spread(found.values, 0)) == (20.0, "20 (10 to 30)")
 
 
 def test_a_reading_without_a_value_counts_for_nothing_but_its_note_and_what_it_lost() -> None:
@@ -182,15 +182,16 @@ def test_jobs_overlap_if_one_begins_before_another_one_ends() -> None:
 # Systems and scenarios
 
 
-def test_the_published_run_measures_all_figures_of_the_page_and_fits_into_50_minutes(tmp_path: Path) -> None:
+def test_the_published_run_measures_all_figures_of_the_page_and_fits_into_90_minutes(tmp_path: Path) -> None:
     published = [_published(scenario) for scenario in SCENARIOS.values()]
 
     measured = {
         f"{each.name}.{metric.key}" for each in published for part in each.parts(FULL) for metric in part.metrics
     }
 
-    assert measured - {"latency.p99"} == {key for keys in FIGURES.values() for key in keys}
-    assert Runner(_QUEUES, published, FULL, tmp_path).expected_seconds() <= 50 * 60
+    assert measured - {"latency.p99"} == {*FIGURES.values(), *(each.metric for each in TARGETS)}
+    assert {name for each in TARGETS for name in (each.system, each.other)} <= {each.name for each in _QUEUES}
+    assert Runner(_QUEUES, published, FULL, tmp_path, wanted=_PUBLISHED).expected_seconds() <= 90 * 60
 
 
 def test_single_parts_of_the_drain_can_be_named() -> None:
@@ -331,7 +332,7 @@ def test_a_target_asks_for_something_that_is_measured() -> None:
                     if is_asked(system, scenario):
                         everything.add(f"{name}.{metric.key}", system.name, Reading(1.0))
 
-    assert [each.what for each in targets() if each.look(everything) is None] == []
+    assert [each.what for each in TARGETS if not each.ratios(everything)] == []
 
 
 # The report
@@ -345,89 +346,51 @@ def test_a_cell_has_the_median_the_spread_and_what_was_lost() -> None:
     assert cell(None, RATE) == "–"
 
 
-def test_the_best_peer_is_taken_as_it_is_fastest() -> None:
-    found = results(dibs=1000.0, huey=50.0, potatoq=40.0)
-    found.add("drain.slot", "huey", Reading(100.0))
-    found.add("drain.executors", "potatoq", Reading(80.0))
-
-    best = target(Store.SQLITE, "drain, `-p 1 -c 8`", "best peer")
-
-    assert best.look(found) == 10.0
-    assert best.verdict(found) == "reached: 1.00 × the goal"
-
-
-def test_on_sqlite_the_best_peer_is_one_that_lost_nothing() -> None:
-    found = results(dibs=1000.0, huey=900.0, potatoq=100.0, **{"dibs-rabbitmq": 1000.0}, dramatiq=500.0, tarsk=100.0)
-    for loser in ("huey", "dramatiq"):
-        found.add("redelivery.median", loser, Reading(None, lost=1))
-
-    assert target(Store.SQLITE, "drain, `-p 1 -c 8`", "best peer").look(found) == 10.0
-    assert target(Store.RABBITMQ, "drain, `-p 1 -c 8`", "best peer").look(found) == 2.0
-
-
-def test_drains_are_compared_at_each_systems_fastest_setting() -> None:
-    found = results(dibs=100.0, **{"graphile-worker": 100.0})
-    found.add("drain.slot", "dibs", Reading(300.0))
-    found.add("drain.executors", "graphile-worker", Reading(150.0))
-
-    assert target(Store.SQLITE, "drain", "graphile-worker").look(found) == 2.0
-
-
-def test_processor_time_is_compared_with_the_lowest_python_queue_on_the_same_store() -> None:
+def test_figures_are_compared_round_by_round():
     found = Results()
-    for name, value in {
-        "dibs-postgresql": 4,
-        "pgqueuer": 2,
-        "procrastinate": 8,
-        "graphile-worker": 1,
-        "huey": 1,
-    }.items():
-        found.add("cpu.worker", name, Reading(value))
+    for own, other in ((100.0, 100.0), (50.0, 100.0), (30.0, 10.0), (90.0, None)):
+        found.add("enqueue.one", "dibs", Reading(own))
+        found.add("enqueue.one", "dibs-0.5.0", Reading(other))
 
-    assert target(Store.POSTGRESQL, "processor time per job").verdict(found) == "missed: 2.00 × the limit"
+    assert target_rows(found, TARGETS) == [
+        ["SQLite", "Enqueue", "dibs-0.5.0", "at least 0.8", "reached", "1.00 (0.50 to 3.00)"]
+    ]
 
 
-def test_figures_are_compared_round_by_round() -> None:
-    found = Results()
-    for many, one in ((100.0, 100.0), (50.0, 100.0), (30.0, 10.0), (90.0, None)):
-        found.add("enqueue.threads", "dibs", Reading(many))
-        found.add("enqueue.one", "dibs", Reading(one))
+def test_a_limit_is_missed_by_what_lies_above_it():
+    found = results("latency.p50", **{"dibs": 1.2, "dibs-0.5.0": 1, "dibs-rabbitmq": 1.3, "dibs-rabbitmq-0.5.0": 1})
 
-    assert target(Store.SQLITE, "enqueue, 16 threads").look(found) == 1.0
+    verdicts = [target(store, "Latency").verdict(found) for store in (Store.SQLITE, Store.RABBITMQ, Store.POSTGRESQL)]
 
-
-def test_a_limit_is_missed_by_what_lies_above_it() -> None:
-    found = Results()
-    found.add("latency.p50", "dibs", Reading(0.5))
-    found.add("latency.p50", "dibs-rabbitmq", Reading(3.0))
-
-    assert target(Store.SQLITE, "latency, p50").verdict(found) == "reached: 0.50 × the limit"
-    assert target(Store.RABBITMQ, "latency, p50").verdict(found) == "missed: 1.50 × the limit"
-    assert target(Store.SQLITE, "latency, p99").verdict(found) == "not measured"
+    assert verdicts == ["reached", "missed", "not measured"]
 
 
-def test_a_target_is_missed_by_lost_jobs_and_by_rounds_without_a_figure() -> None:
-    goal = target(Store.SQLITE, "drain, `-p 1 -c 1`")
-
-    def verdict(*readings: Reading, reason: str = "") -> str:
-        found = Results(figures={"drain.slot": {"dibs": Figure(list(readings))}})
+def test_a_target_is_missed_by_lost_jobs_and_by_rounds_without_a_figure():
+    def verdict(*readings, reason=""):
+        found = Results(figures={PUBLISHED_DRAIN: {"dibs": Figure(list(readings)), "dibs-0.5.0": figure(1, 1, 1)}})
         if reason:
-            found.excuse("drain.slot", "dibs", reason)
-        return goal.verdict(found)
+            found.excuse(PUBLISHED_DRAIN, "dibs", reason)
+        return target(Store.SQLITE, "Drain").verdict(found)
 
     good = Reading(1e6)
-    assert verdict(good, good).startswith("reached")
+    assert verdict(good, good) == "reached"
     assert verdict(good, Reading(1e6, lost=3)) == "missed: 3 jobs lost"
     assert verdict(good, Reading(None), good) == "missed: no figure in 1 of 3 rounds"
     assert verdict(good, good, reason="failed: it did not start") == "missed: no figure in 1 of 3 rounds"
 
 
-def test_the_worst_case_is_the_worst_of_all_rounds() -> None:
-    found = Results()
-    for value in (0.1, 0.9, 0.1):
-        found.add("redelivery.median", "dibs", Reading(value))
+def test_the_page_has_each_range_and_the_speed_of_each_round_and_drops_no_slow_one():
+    found = Results(metrics={PUBLISHED_DRAIN: RATE}, versions={"dibs": {}, "huey": {}})
+    for own, other, steps in (900, 90, 40), (300, 30, 12), (800, 80, 38):
+        found.add(PUBLISHED_DRAIN, "dibs", Reading(own, speed=steps))
+        found.add(PUBLISHED_DRAIN, "huey", Reading(other, speed=steps + 2))
 
-    assert target(Store.SQLITE, "redelivery, worst").look(found) == 0.9
+    lines = markdown(found).splitlines()
+
+    assert "| dibs | yes | 800 (300 to 900) |" in lines
+    assert [line.partition(": ")[2] for line in lines if "Speed" in line] == [
+        "41 (40 to 42); 13 (12 to 14); 39 (38 to 40)"
+    ]
 
 
 def test_the_report_says_where_dibs_loses() -> None:
@@ -559,12 +522,12 @@ def test_the_headline_compares_with_the_fastest_queue_and_the_fastest_in_python(
 
 
 def test_columns_line_up_on_a_terminal() -> None:
-    lines = text(results(dibs=1000.0)).splitlines()
+    lines = text(results(PUBLISHED_DRAIN, **{"dibs": 1000.0, "dibs-0.5.0": 500.0})).splitlines()
 
-    [header] = [line for line in lines if line.startswith("Store")]
-    [row] = [line for line in lines if "40,000 jobs/s" in line]
-    assert header.index("Goal") == row.index("40,000")
-    assert header.index("dibs") == row.index("1,000")
+    [header] = [line for line in lines if line.startswith("Broker")]
+    [row] = [line for line in lines if "at least" in line]
+    assert header.index("Target") == row.index("at least")
+    assert header.index("Ratio") == row.index("2.00")
 
 
 def test_a_section_replaces_what_stood_between_the_marks(tmp_path: Path) -> None:
@@ -737,6 +700,7 @@ def test_the_bench_runs_dibs_beside_the_bare_driver(tmp_path: Path) -> None:
         for [reading] in (figure["readings"] for figure in by_system.values()):
             assert reading["value"] > 0
             assert reading["lost"] == 0
+            assert reading["speed"] > 0
     assert load(tmp_path / "quick.json").median("enqueue.one", "dibs")
     for name in ("quick.old.json", "results.json"):
         assert (tmp_path / name).read_text() == "of another run"

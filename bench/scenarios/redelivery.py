@@ -47,8 +47,8 @@ SCENARIO = Scenario(
     title="When a worker is killed",
     about="Two workers; the one that runs a job is killed with SIGKILL, all of its processes at once; timed from the "
     "kill to the job's next start in the other one.",
-    # About a third of the systems use up the limit, and they are asked in only one of three rounds.
+    # About a third of the systems use up the limit, and they are asked in only one of five rounds.
     parts=lambda _size: (
-        Part(metrics=(_METRIC,), measure=_measure, seconds=lambda size: 2 + size.redelivery_limit / 9),
+        Part(metrics=(_METRIC,), measure=_measure, seconds=lambda size: 2 + size.redelivery_limit / 15),
     ),
 )

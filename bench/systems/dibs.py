@@ -87,6 +87,15 @@ SYSTEMS = (
         for each in (system, *(_released(system, version) for version in ("0.3.0", "0.4.0", "0.5.0")))
     ),
     dataclasses.replace(
+        _POSTGRESQL,
+        name="dibs-postgresql-unkept",
+        kind=Kind.WITHOUT,
+        configuration=f"{_POSTGRESQL.configuration}; `keep=0`",
+        keeps_results=False,
+        environment={"BENCH_KEEP": "0"},
+        scenarios=frozenset({"drain"}),
+    ),
+    dataclasses.replace(
         _RABBITMQ,
         name="dibs-classic",
         kind=Kind.WEAKER,
