@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 import subprocess
 import sys
 from importlib import import_module
@@ -72,10 +73,23 @@ def test_a_worker_imports_its_broker_while_the_app_is_imported(shared_world, tmp
         assert "worker ready" not in worker.log
 
 
-@pytest.mark.parametrize("url", ["nonsense", "postgresql://unused/db"])
-def test_a_url_that_the_app_overrides_needs_neither_sense_nor_a_driver(url, tmp_path):
-    (tmp_path / "psycopg.py").write_text("raise ImportError('no libpq')")
-    (tmp_path / "own.py").write_text("import dibs; app = dibs.Dibs('sqlite:///own.db'); app.queue('a')")
+def test_a_stop_signal_does_not_wait_for_that_import(tmp_path):
+    (tmp_path / "slow.py").write_text(_SLOW_APP)
+    (tmp_path / "psycopg.py").write_text(f"open('importing', 'w').close(); {_SLOW_APP}")
+    variables = {"DIBS_URL": "postgresql://unused/db", "PYTHONPATH": str(tmp_path)}
 
-    with Worker("own:app", "--burst", directory=tmp_path / "logs", env={"DIBS_URL": url}, cwd=tmp_path) as worker:
+    with Worker("slow:app", "--grace", "0", directory=tmp_path / "logs", env=variables, cwd=tmp_path) as worker:
+        until((tmp_path / "importing").exists)
+        worker.signal(signal.SIGTERM)
+
+        assert worker.wait() == 0
+
+
+@pytest.mark.parametrize("url", ["nonsense", "postgresql://unused/db"])
+def test_a_url_that_the_app_overrides_needs_neither_sense_nor_a_working_driver(url, tmp_path):
+    (tmp_path / "psycopg.py").write_text("raise OSError('no libpq')")
+    (tmp_path / "own.py").write_text("import dibs; app = dibs.Dibs('sqlite:///own.db'); app.queue('a')")
+    variables = {"DIBS_URL": url, "PYTHONPATH": str(tmp_path)}
+
+    with Worker("own:app", "--burst", directory=tmp_path / "logs", env=variables, cwd=tmp_path) as worker:
         assert worker.wait() == 0

@@ -128,7 +128,7 @@ class Polling:
         Args:
             at_most: the longest pause, in seconds.
             is_timer: all workers know that a job is due then.
-            is_quiet: see `PipeliningClaimer.is_quiet`. The next job will be announced, so no quick polls follow.
+            is_quiet: see `PipeliningClaimer.is_quiet`. The next job is probably announced, so no quick polls follow.
         """
         now = time.monotonic()
         if is_quiet and self._is_notified:

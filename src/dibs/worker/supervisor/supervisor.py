@@ -15,7 +15,7 @@ import selectors
 import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, nullcontext
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -179,7 +179,8 @@ class Supervisor:
             gc.set_threshold(_COLLECT_AFTER)
             try:
                 self._replace()
-                import_broker(self._url)
+                with suppress(Stopped), self._signals.interrupting():
+                    import_broker(self._url)
                 while not (self._shutdown.is_begun and self._shutdown.must_exit(is_idle=self._is_idle)):
                     self._turn()
             finally:
