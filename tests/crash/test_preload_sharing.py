@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import socket
 import socketserver
 import sys
@@ -215,6 +216,19 @@ def test_an_import_with_a_connection_is_forked_only_if_a_second_one_fails(tmp_pa
     assert re.search(warning, line)
     assert "Traceback" not in log
     assert len({event.key for event in shop.events("stopped")}) == 1, "only the supervisor's children run stop hooks"
+
+
+@pytest.mark.long
+def test_a_worker_that_stops_while_its_template_forks_warns_of_no_background_process(tmp_path):
+    source = "import signal; os.register_at_fork(after_in_child=lambda: (note('forked'), signal.pause()))"
+    shop = Shop(tmp_path, source)
+
+    with shop.worker("--preload", "-p", "1") as worker:
+        shop.wait_for("forked", 1)
+        worker.signal(signal.SIGTERM)
+
+        assert worker.wait() == 0
+    assert "WARNING" not in worker.log
 
 
 @pytest.mark.long

@@ -22,9 +22,8 @@ log = logging.getLogger("dibs.worker")
 
 def import_broker(url: str | None) -> None:
     """Import a broker that is named outside the app, while the executors import the app. This opens nothing."""
-    with suppress(
-        Exception
-    ):  # `consume` meets a bad URL or a broken driver again, unless the app names another broker
+    # `consume` meets a bad URL or a broken driver again, unless the app names another broker.
+    with suppress(Exception):
         if url := url or os.environ.get("DIBS_URL"):
             for name in scheme_of(url).worker_modules:
                 import_module(name)

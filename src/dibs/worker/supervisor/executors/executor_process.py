@@ -118,9 +118,9 @@ class ExecutorProcess:
                 return os.read(self._dumps, _READ_BYTES)
         return b""
 
-    def kill(self) -> None:
-        """Kill it, and all processes that its jobs started in its process group."""
-        others = {} if self._is_killed else find_group(self.pid)
+    def kill(self, *, is_quiet: bool = False) -> None:
+        """Kill it, and all processes that its jobs started in its process group. Those are logged, unless quiet."""
+        others = {} if self._is_killed or is_quiet else find_group(self.pid)
         self._is_killed = True
         if not self._group.kill():
             return

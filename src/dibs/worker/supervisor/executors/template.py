@@ -138,7 +138,7 @@ class TemplateHandle:
     def close(self) -> None:
         """Kill the template. A requested executor exits when its socket closes."""
         if self._handle is not None:
-            self._handle.process.kill()
+            self._handle.process.kill(is_quiet=self.is_asked)  # its own new fork may not have left the group yet
             self._handle.process.reap(is_waiting=True)
             self._handle.close()
         if self._request is not None:
