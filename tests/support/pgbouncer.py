@@ -43,7 +43,7 @@ class PgBouncer(PrivateServer):
     def start(self):
         """Start it and wait until it listens."""
         program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
-        assert program, "There is no PgBouncer. tools/setup servers installs it."
+        assert program, "There is no PgBouncer. Run: make system"
         self._launch(program, "pgbouncer.ini", is_ready=self._listens)
 
     def kill(self):

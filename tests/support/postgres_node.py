@@ -1,10 +1,10 @@
 """A PostgreSQL server of the test run's own, which tests may restart, kill, freeze and replicate.
 
-`DIBS_TEST_POSTGRES=NAME` chooses `.releases/postgresql-NAME`, which `tools/releases` installs. The default is the
-system's own package. The superuser `postgres` and the ordinary role `app` need no password; other roles do.
+The superuser `postgres` and the ordinary role `app` need no password; other roles do.
 """
 
 import contextlib
+import functools
 import os
 import secrets
 import signal
@@ -13,10 +13,10 @@ from pathlib import Path
 import psycopg
 from psycopg import sql
 
+from tests.support import postgres_releases
 from tests.support.private_server import PrivateServer
 from tests.support.waiting import until
 
-_RELEASES = Path(__file__).resolve().parents[2] / ".releases"
 #: Without fsync a killed server still loses only what it has not written: the kernel keeps the rest.
 _SETTINGS = {
     "listen_addresses": "127.0.0.1",
@@ -37,13 +37,12 @@ host all all 127.0.0.1/32 scram-sha-256
 """
 
 
+@functools.cache
 def programs():
     """Return the folder of the release that this run uses."""
-    if chosen := os.environ.get("DIBS_TEST_POSTGRES"):
-        return (_RELEASES / f"postgresql-{chosen}" / "bin").resolve()
-    found = max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=None)
-    assert found, "There is no PostgreSQL. tools/setup servers installs it."
-    return found.parent
+    found = postgres_releases.find()
+    assert found.is_dir(), f"No PostgreSQL in {found}. Run: make servers"
+    return found
 
 
 class PostgresNode(PrivateServer):

@@ -4,6 +4,7 @@ A server never outlives the test process, even one that is killed.
 """
 
 import os
+import pwd
 import shutil
 import signal
 import socket
@@ -14,7 +15,7 @@ from pathlib import Path
 from tests.support.waiting import TIMEOUT, until
 
 #: Both programs refuse to run as root.
-_USER = {"user": "nobody", "group": "nogroup", "extra_groups": []} if os.geteuid() == 0 else {}
+USER = {"user": "nobody", "group": pwd.getpwnam("nobody").pw_gid, "extra_groups": []} if os.geteuid() == 0 else {}
 #: Cleans up when its input closes. SIGQUIT ends PostgreSQL with its children; a frozen one must be continued first.
 _JANITOR = """
 read -r _
@@ -30,8 +31,8 @@ class PrivateServer:
 
     def __init__(self):
         self.directory = Path(tempfile.mkdtemp(prefix="dibs-server-"))
-        if _USER:
-            shutil.chown(self.directory, _USER["user"])
+        if USER:
+            shutil.chown(self.directory, USER["user"])
         # While this socket is bound, the kernel gives the port to no other program, even if the server is down.
         self._reservation = socket.socket()
         self._reservation.bind(("127.0.0.1", 0))
@@ -76,7 +77,7 @@ class PrivateServer:
 
     def _options(self):
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
-        return {"cwd": self.directory, "env": environment, "stdin": subprocess.DEVNULL, **_USER}
+        return {"cwd": self.directory, "env": environment, "stdin": subprocess.DEVNULL, **USER}
 
     def _run(self, *command):
         ran = subprocess.run(command, capture_output=True, text=True, check=False, **self._options())

@@ -113,7 +113,7 @@ class Node:
         if self._process is not None:
             return
         if not self._release.version:
-            raise FileNotFoundError(f"No RabbitMQ in {self._release.place}. CONTRIBUTING.md says how to install it.")
+            raise FileNotFoundError(f"No RabbitMQ in {self._release.place}. Run: make servers")
         self._write_files()
         with (self._directory / "console.log").open("ab") as console:
             self._process = subprocess.Popen(
@@ -204,6 +204,7 @@ class Node:
         ran = subprocess.run(
             ["erl_call", "-address", f"127.0.0.1:{self._dist_port}", "-c", self._cookie, "-R", "-e"],
             input=f"{code}\n",
+            env=os.environ | {"PATH": self._release.search_path},
             capture_output=True,
             text=True,
             timeout=_READY_WITHIN,

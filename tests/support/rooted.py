@@ -1,23 +1,17 @@
-"""What only root may do to the machine that tests run on: done by root, by sudo, or not at all."""
+"""Commands that only root may run on the machine of the tests. A test never calls sudo."""
 
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 
 import pytest
 
 
 def as_root(*command: str, otherwise: str) -> None:
-    """Run a command as root; where nobody may, skip the test and say what it does `otherwise`."""
-    sudo = shutil.which("sudo")
-    if os.getuid() == 0:
-        prefix = []
-    elif sudo is not None:
-        prefix = [sudo, "-n"]
-    else:
+    """Run a command that needs root. If this user may not, skip the test and say what it does `otherwise`."""
+    if os.getuid() != 0:
         pytest.skip(f"only root may {command[0]}: {otherwise}")
-    ran = subprocess.run([*prefix, *command], check=False, capture_output=True, text=True)
+    ran = subprocess.run(command, check=False, capture_output=True, text=True)
     if ran.returncode:
         pytest.skip(f"{command[0]} is not allowed here ({ran.stderr.strip()}): {otherwise}")
