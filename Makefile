@@ -18,9 +18,14 @@ PYTEST := tools/in_memory $(BIN)/python -m pytest --randomly-seed $(SEED)
 # A file stays in one process, so that its browser or cluster starts once.
 PROCESSES ?= 4
 MANY := --durations=10 -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
-QUICK := -q -n 3 --dist worksteal --quick
+QUICK := -q -n 3 --dist worksteal --suite quick
+SHORT := -q $(MANY) --suite quick --suite servers
+NOT_QUICK := -q $(MANY) --suite system --suite rest -m "not (postgres or rabbitmq)"
 NEWEST_PYTHON := python-3.14
-NEWEST_PYTEST := tools/in_memory .releases/$(NEWEST_PYTHON)/bin/python -m pytest --randomly-seed $(SEED)
+# Ubuntu 24.04 has 3.12.3.
+PYTHONS := python-3.12.3 python-3.13 $(NEWEST_PYTHON)
+pytest_in = tools/in_memory .releases/$1/bin/python -m pytest --randomly-seed $(SEED)
+NEWEST_PYTEST := $(call pytest_in,$(NEWEST_PYTHON))
 RELEASED := dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 dibs-847c5f5d dibs-0.4.0 dibs-0.5.0
 OLDER_SENTRY := sentry-2.78.0
 TWINE := twine-7.0.0
@@ -29,8 +34,9 @@ NPM_PACKAGES := amqplib@0.10.9 pg@8.23.1
 NEWEST_POSTGRES := 18
 NEWEST_POSTGRES_PYTEST := DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST)
 # Each runs pytest at most once, so that a failure hides no other test, and ARGS can select the failed one.
-NIGHTLY := test-rest test-older test-sweeps test-chaos test-failover test-cluster test-python test-django \
-	test-sentry test-postgres test-rabbitmq-4.2 test-rabbitmq-newest types-platforms test-macos test-wine test-package
+NIGHTLY := test-rest test-older test-sweeps test-chaos test-failover test-cluster $(PYTHONS:%=test-%) test-python \
+	test-lowest test-django test-sentry test-postgres test-rabbitmq-4.2 test-rabbitmq-newest \
+	types-platforms test-macos test-wine test-package
 THOROUGH := thorough-rest thorough-python thorough-postgres thorough-rabbitmq thorough-chaos thorough-sweeps
 WITH_SERVERS := $(BIN)/python -m tests.platforms.servers
 # tests/conftest.py and its servers need Linux.
@@ -54,166 +60,175 @@ export PYTHON
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help quick test check test-nightly test-thorough demo test-all test-compat $(NIGHTLY) $(THOROUGH) wine dibs-releases \
-	releases lint types docs dist reference bench format servers system clean
+.PHONY: help quick test test-system check test-nightly test-thorough demo test-all test-compat $(NIGHTLY) $(THOROUGH) wine \
+	dibs-releases releases lint types docs dist reference bench format system programs servers python clean
 
 help:
-	@sed -n -e 's/^##\( \|$$\)//p' -e 's/^\([a-z0-9.-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 29
+	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 22
 
-## What a contributor needs:
+demo: $(VENV)/.installed ## Run jobs on three workers and kill one
+	$(BIN)/dibs demo
 
-quick: $(VENV)/.installed-dev ## Run the tests that need no root, server or browser: two minutes
+quick: $(VENV)/.installed-dev ## Run the part of `make test` that needs no server
 	$(PYTEST) $(QUICK) $(ARGS)
 
-test: system $(VENV)/.installed-npm ## Run the everyday tests on memory, SQLite, PostgreSQL and RabbitMQ
-	$(PYTEST) $(MANY) --suite everyday $(ARGS)
+test: servers ## Test on SQLite, PostgreSQL and RabbitMQ: five minutes, without root
+	$(PYTEST) $(SHORT) $(ARGS)
+
+test-system: programs $(VENV)/.installed-npm ## Test the commands, crashes, the dashboard, Django and the manual
+	$(PYTEST) -q $(MANY) --suite system $(ARGS)
+
+test-all: servers $(VENV)/.installed-npm ## Run the tests that you name: make test-all ARGS=tests/cli/test_dead.py
+	$(PYTEST) $(MANY) --suite all $(ARGS)
+
+test-nightly test-thorough: SEED = $$($(BIN)/python -c 'import random; print(random.randrange(10**9))')
+test-nightly: $(VENV)/.installed-dev ## Run the long tests, and those on other versions and systems
+	@$(BIN)/python -m tools.steps --seed $(SEED) $(NIGHTLY)
+
+test-thorough: $(VENV)/.installed-dev # Before a release: run the remaining tests, and an hour of sweeps with a new seed
+	@$(BIN)/python -m tools.steps --seed $(SEED) $(THOROUGH)
 
 check: lint types docs test ## Check format, style, types and docs, and run `make test`
 
-test-nightly test-thorough: SEED = $$($(BIN)/python -c 'import random; print(random.randrange(10**9))')
-test-nightly: $(VENV)/.installed-dev ## Run the long suites, and those on other versions and systems, with a new seed
-	@$(BIN)/python -m tools.steps --seed $(SEED) $(NIGHTLY)
+# The other steps of the gate, .ci/run.
 
-test-thorough: $(VENV)/.installed-dev ## Before a release: run the remaining tests, and an hour of sweeps with a new seed
-	@$(BIN)/python -m tools.steps --seed $(SEED) $(THOROUGH)
-
-##
-## The steps of the gate, .ci/run, beside `make test`:
-
-lint: $(VENV)/.installed-dev ## Check format and style
+lint: $(VENV)/.installed-dev # Check format and style
 	$(BIN)/ruff format --check --output-format concise
 	$(BIN)/ruff check --output-format concise
 
-types: $(VENV)/.installed-dev ## Check types with mypy (strict) and pyright
+types: $(VENV)/.installed-dev # Check types with mypy (strict) and pyright
 	$(call both,$(BIN)/mypy,$(BIN)/pyright --pythonpath $(BIN)/python)
 	$(PYTEST) -q tests/types $(ARGS)
 
-docs: $(VENV)/.installed-dev ## Build the site into docs/_build/html; a warning is an error
+docs: $(VENV)/.installed-dev # Build the site into docs/_build/html; a warning is an error
 	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html
 
-test-compat: system dibs-releases ## Test upgrade and rollback with the newest release, and open the data of all
+test-compat: programs dibs-releases # Test upgrade and rollback with the newest release, and open the data of all
 	$(PYTEST) -n 3 --suite compat $(ARGS)
 
-##
-## The steps of `make test-nightly`:
+# The steps of `make test-nightly`.
 
-test-rest: system $(VENV)/.installed-npm ## Run more server tests, long ones, and those with other programs
+test-rest: programs $(VENV)/.installed-npm # Run more server tests, long ones, and those with other programs
 	$(PYTEST) $(MANY) --suite rest $(ARGS)
 
-test-older: system dibs-releases ## Test rollback to the older releases, and work beside them
+test-older: programs dibs-releases # Test rollback to the older releases, and work beside them
 	$(PYTEST) -n 3 --suite older $(ARGS)
 
-test-sweeps: system $(VENV)/.installed-dev ## Run a sample of each sweep, and a few random programs
+test-sweeps: programs # Run a sample of each sweep, and a few random programs
 	$(PYTEST) $(MANY) --suite sweep $(ARGS)
 
-test-chaos: system $(VENV)/.installed-dev ## Run `dibs chaos` on each broker
+test-chaos: programs # Run `dibs chaos` on each broker
 	$(PYTEST) $(MANY) --suite chaos $(ARGS)
 
-test-python: $(VENV)/.installed-newest ## Run the core's quick tests on the newest Python and SQLite (needs micromamba)
-	$(NEWEST_PYTEST) $(QUICK) -m core $(ARGS)
+$(PYTHONS:%=test-%): test-%: $(VENV)/.installed-% # Run the quick tests on another Python, with a current SQLite
+	$(call pytest_in,$*) $(QUICK) $(ARGS)
 
-test-django: system $(VENV)/.installed-newest ## Run the Django tests on the newest Python and Django (needs micromamba)
+test-python: $(VENV)/.installed-$(NEWEST_PYTHON) # Run the core's other tests that need no server on the newest Python
+	$(NEWEST_PYTEST) $(NOT_QUICK) $(addprefix tests/,app brokers/sqlite client execution model process worker) $(ARGS)
+
+test-lowest: servers $(VENV)/.installed-lowest # Run `make test` with the lowest versions of the dependencies
+	$(call pytest_in,lowest) $(SHORT) $(ARGS)
+
+test-django: programs $(VENV)/.installed-$(NEWEST_PYTHON) # Run the Django tests on the newest Python and Django
 	$(NEWEST_PYTEST) -n 3 --dist loadfile tests/django $(ARGS)
 
-test-sentry: $(VENV)/.installed-newest ## Run the Sentry tests with version 2 of its SDK (needs micromamba)
+test-sentry: $(VENV)/.installed-$(NEWEST_PYTHON) # Run the Sentry tests with version 2 of its SDK
 	@tools/releases $(OLDER_SENTRY)
 	PYTHONPATH=$(CURDIR)/.releases/$(OLDER_SENTRY) $(NEWEST_PYTEST) -q -n 3 --dist loadfile \
 		-m "sentry and not rabbitmq" $(ARGS)
 
-test-postgres: system $(VENV)/.installed-dev ## Run the engine's tests on the newest PostgreSQL (needs micromamba)
+test-postgres: programs # Run the engine's tests on the newest PostgreSQL
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
 	$(NEWEST_POSTGRES_PYTEST) $(MANY) -m "postgres and not (rabbitmq or thorough)" tests/brokers/postgres $(ARGS)
 
-test-rabbitmq-4.2: system $(VENV)/.installed-dev ## Run the broker's tests on RabbitMQ 4.2 (needs micromamba)
+test-rabbitmq-4.2: programs # Run the broker's tests on RabbitMQ 4.2
 	$(call on_release,4.2,-m "rabbitmq and releases and not thorough" tests/brokers/rabbitmq)
 
-test-rabbitmq-newest: system $(VENV)/.installed-dev ## Run tests on the newest RabbitMQ (needs root)
+test-rabbitmq-newest: programs # Run tests on the newest RabbitMQ (needs root)
 	$(call on_release,newest,-m "rabbitmq and releases and not (chaos or cluster or thorough)")
 
-test-failover: system $(VENV)/.installed-dev ## Kill the newest PostgreSQL and its workers (needs micromamba)
+test-failover: programs # Kill the newest PostgreSQL and its workers
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
 	$(NEWEST_POSTGRES_PYTEST) --suite failover $(ARGS)
 
-test-cluster: system $(VENV)/.installed-dev ## Kill the nodes of a RabbitMQ cluster
+test-cluster: programs # Kill the nodes of a RabbitMQ cluster
 	$(PYTEST) --suite cluster $(ARGS)
 
-types-platforms: $(VENV)/.installed-dev ## Check the types for macOS and Windows with mypy
+types-platforms: $(VENV)/.installed-dev # Check the types for macOS and Windows with mypy
 	$(call both,$(call types_on,darwin,$(NOT_ON_MACOS)),$(call types_on,win32,$(NOT_ON_WINDOWS)))
 
-test-macos: system $(VENV)/.installed-dev ## Run the platform tests under an imitation of macOS
+test-macos: programs # Run the platform tests under an imitation of macOS
 	$(WITH_SERVERS) tools/on macos $(PLATFORM_TESTS) $(ARGS)
 
-test-wine: system wine ## Run the platform tests with Python for Windows, under Wine (needs micromamba)
+test-wine: programs wine # Run the platform tests with Python for Windows, under Wine
 	$(WITH_SERVERS) tools/on wine $(PLATFORM_TESTS) --timeout 900 $(ARGS)
 
-test-package: dist ## Check both distributions with twine, and run the first job from each with pip and uv
+test-package: dist # Check both distributions with twine, and run the first job from each with pip and uv
 	@tools/releases $(TWINE)
 	@tools/releases $(UV)
 	PATH="$(CURDIR)/.releases/$(TWINE)/bin:$(CURDIR)/.releases/$(UV)/bin:$$PATH" $(PYTEST) -q tests/package $(ARGS)
 
-##
-## The steps of `make test-thorough`:
+# The steps of `make test-thorough`.
 
-thorough-rest: system $(VENV)/.installed-dev ## Run the tests marked `thorough`, and the `repeats` on their servers
+thorough-rest: programs # Run the tests marked `thorough`
 	$(PYTEST) $(MANY) --suite thorough $(ARGS)
 
-thorough-python: $(VENV)/.installed-newest ## Run the other quick tests on the newest Python
-	$(NEWEST_PYTEST) $(QUICK) -m "not core" $(ARGS)
+thorough-python: programs $(VENV)/.installed-$(NEWEST_PYTHON) # The same as test-python, for further folders
+	$(NEWEST_PYTEST) $(NOT_QUICK) $(addprefix tests/,brokers cli conformance functions operations schedules testing) $(ARGS)
 
-thorough-postgres: system $(VENV)/.installed-dev ## Run the conformance suite on the newest PostgreSQL
+thorough-postgres: programs # Run the conformance suite on the newest PostgreSQL
 	@tools/releases postgresql-$(NEWEST_POSTGRES)
 	$(NEWEST_POSTGRES_PYTEST) $(MANY) -m "postgres and not rabbitmq and not rules" tests/conformance $(ARGS)
 
-thorough-rabbitmq: system $(VENV)/.installed-dev ## Run the conformance suite on the newest RabbitMQ
+thorough-rabbitmq: programs # Run the conformance suite on the newest RabbitMQ
 	$(call on_release,newest,-m "rabbitmq and not releases and not rules" tests/conformance)
 
-thorough-chaos: system $(VENV)/.installed-dev ## Run `dibs chaos` on the newest RabbitMQ
+thorough-chaos: programs # Run `dibs chaos` on the newest RabbitMQ
 	$(call on_release,newest,-n 2 --suite chaos -m releases)
 
 # A test's share of the time assumes that the tests start in their order, hence --maxschedchunk.
-thorough-sweeps: system $(VENV)/.installed-dev ## Draw cases of the sweeps for an hour, and print how many
+thorough-sweeps: programs # Draw cases of the sweeps for an hour, and print how many
 	$(PYTEST) -n 2 --maxschedchunk 1 -raP --suite sweep -m draws --minutes $(MINUTES) $(ARGS)
 
-##
-## Other targets:
+# Other targets.
 
-demo: $(VENV)/.installed ## Run jobs on three workers and kill one (sets up .venv first)
-	$(BIN)/dibs demo
-
-test-all: system $(VENV)/.installed-npm ## Run any tests on the system's servers: make test-all ARGS="-k NAME"
-	$(PYTEST) $(MANY) --suite all $(ARGS)
-
-wine: $(VENV)/.installed-dev ## Install Wine and Python for Windows (needs micromamba)
+wine: $(VENV)/.installed-dev # Install Wine and Python for Windows
 	@tools/setup wine
 	@tools/releases windows-3.11
 
-dibs-releases: $(VENV)/.installed-dev ## Install the released versions of dibs, from the git history
+dibs-releases: $(VENV)/.installed-dev # Install the released versions of dibs, from the git history
 	@for name in $(RELEASED); do tools/releases $$name || exit; done
 
-releases: system wine dibs-releases $(VENV)/.installed-newest ## Install all other versions in advance; each step also installs its own
+releases: programs wine dibs-releases $(VENV)/.installed-$(NEWEST_PYTHON) # Install all other versions in advance; each step also installs its own
 	@for name in $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
 		tools/releases $$name || exit; done
 	@for name in 4.2 newest; do tools/releases rabbitmq-$$name || true; done  # their steps name the missing ones
 
-dist: $(VENV)/.installed-dev ## Build the source distribution and the wheel into dist, from the files in git
+dist: $(VENV)/.installed-dev # Build the source distribution and the wheel into dist, from the files in git
 	rm -rf dist
 	$(BIN)/python -m tools.dist dist $(addprefix --repository ,$(REPOSITORY))
 
-reference: $(VENV)/.installed-dev ## Regenerate the reference pages from docstrings, help texts and metrics
+reference: $(VENV)/.installed-dev # Regenerate the reference pages from docstrings, help texts and metrics
 	$(BIN)/python -m tools.reference
 
-bench: servers $(VENV)/.installed-dev ## Benchmark dibs and other queues, and write the benchmarks page (90 minutes)
+bench: servers ## Benchmark dibs and other queues, and write the benchmarks page (90 minutes)
 	$(BIN)/python -m bench $(if $(ARGS),$(ARGS),--docs docs/background)
 
 format: $(VENV)/.installed-dev ## Format the code and fix what ruff can fix
 	$(BIN)/ruff format
 	$(BIN)/ruff check --fix
 
-servers: ## Install PostgreSQL, PgBouncer and RabbitMQ
+system: ## Install the programs for `make test-system`; the only target that uses sudo
+	@tools/setup system
+
+programs: servers # The same without sudo: root installs the programs, and other users get a list
+	@tools/setup programs
+
+servers: python $(VENV)/.installed-dev # Install PostgreSQL and RabbitMQ, unless the tests find them
 	@tools/setup servers
 
-system: ## Install the servers, and the other programs that the tests need, such as Go and Chromium
-	@tools/setup system
+python:
+	@tools/setup python
 
 clean: ## Remove .venv and everything that was built
 	rm -rf $(VENV) .bench docs/_build dist .mypy_cache .pytest_cache .ruff_cache .hypothesis
@@ -235,9 +250,11 @@ $(VENV)/.installed-npm: $(VENV)/.installed-dev
 		--prefix $(VENV)/share/dibs-interop --no-save --no-audit --no-fund --no-update-notifier --loglevel=error $(NPM_PACKAGES)
 	@touch $@
 
-$(VENV)/.installed-newest: $(VENV)/.installed-dev .releases/$(NEWEST_PYTHON)/.installed
-	.releases/$(NEWEST_PYTHON)/bin/python -m pip install --quiet --no-compile --constraint tools/constraints.txt --editable ".[dev]"
+$(VENV)/.installed-python-%: $(VENV)/.installed-dev
+	@tools/releases python-$*
+	.releases/python-$*/bin/python -m pip install --quiet --no-compile --constraint tools/constraints.txt --editable ".[dev]"
 	@touch $@
 
-.releases/$(NEWEST_PYTHON)/.installed:
-	@tools/releases $(NEWEST_PYTHON)
+$(VENV)/.installed-lowest: $(VENV)/.installed-dev tools/lowest.py
+	$(BIN)/python -m tools.lowest .releases/lowest
+	@touch $@

@@ -6,7 +6,7 @@ import gc
 import os
 import signal
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -123,10 +123,23 @@ def postgres_world(postgres_server: PostgresNode) -> Iterator[PostgresWorld]:
 
 
 @pytest.fixture
-def pgbouncer(postgres_server: PostgresNode) -> Iterator[PgBouncer]:
+def start_pgbouncer(postgres_server):
+    """Starts a pooler with the given settings."""
+    with ExitStack() as stack:
+        yield lambda **settings: stack.enter_context(PgBouncer(postgres_server.port, **settings))
+
+
+@pytest.fixture
+def pgbouncer(start_pgbouncer) -> PgBouncer:
     """A pooler in transaction mode."""
-    with PgBouncer(postgres_server.port) as pooler:
-        yield pooler
+    return start_pgbouncer()
+
+
+@pytest.fixture
+def root_user():
+    """For a test that only root can run."""
+    if os.getuid() != 0:
+        pytest.skip("needs root")
 
 
 def make_world(name: str, request: pytest.FixtureRequest) -> World:

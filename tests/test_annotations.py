@@ -13,8 +13,6 @@ import pytest
 import dibs
 from tests.support.source_imports import EXTRAS
 
-pytestmark = pytest.mark.core
-
 #: The modules that need no extra, and those that need one.
 PLAIN = ("dibs", "dibs.testing")
 WITH_EXTRAS = ("dibs.dashboard", "dibs.django", "dibs.otel", "dibs.sentry")

@@ -9,8 +9,6 @@ import pytest
 
 from dibs.system.thread_stacks import innermost_frames, read_attribute
 
-pytestmark = pytest.mark.core
-
 #: A collection falls due while the deep stack is read, and its finalizer lets that thread end.
 PROGRAM = """
 import gc, threading

@@ -29,9 +29,5 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
 
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-
       - name: Test
         run: make test-nightly

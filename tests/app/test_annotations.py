@@ -193,7 +193,6 @@ def load(source_id: str) -> None:
 """
 
 
-@pytest.mark.long
 def test_the_worker_and_the_doctor_name_the_parameters(tmp_path):
     def run(*words):
         ran = subprocess.run([sys.executable, *words], cwd=tmp_path, capture_output=True, text=True, check=True)

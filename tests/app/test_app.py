@@ -32,8 +32,6 @@ from dibs.brokers.contract import Broker, Queue
 from dibs.system.forks import PerProcess
 from tests.support.ids import stable
 
-pytestmark = pytest.mark.core
-
 
 def test_a_child_that_is_forked_while_a_thread_is_in_the_lock_gets_in() -> None:
     lock, is_in, is_over = PerProcess(threading.RLock), threading.Event(), threading.Event()

@@ -6,8 +6,6 @@ import pytest
 
 from dibs import BadOption, Dibs, Page, StoreUnusable
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def app(tmp_path, monkeypatch):

@@ -12,8 +12,6 @@ import dibs
 from dibs import AppNotFound, BadArguments, Dibs
 from dibs.worker.loading import load_app
 
-pytestmark = pytest.mark.core
-
 SOURCE = """\
 from dibs import Dibs
 app = Dibs({url!r})
@@ -102,7 +100,6 @@ def test_an_interactive_task_that_needs_no_import_gets_no_warning(url, options, 
     assert not [warning for warning in recwarn if warning.category is UserWarning]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("file", "app"), [("job.py", "job:app"), ("my scripts/job.py", "my scripts/job.py:app")])
 def test_the_worker_that_a_first_script_suggests_runs_its_jobs(tmp_path, file, app):
     (tmp_path / file).parent.mkdir(exist_ok=True)

@@ -33,8 +33,6 @@ from dibs import (
 from dibs.model import flows
 from dibs.model.keys import read_keys
 
-pytestmark = pytest.mark.core
-
 
 @dataclasses.dataclass
 class Report:
@@ -368,7 +366,6 @@ def test_two_calls_with_one_id_are_refused(app, echo):
     assert stored(app) == []
 
 
-@pytest.mark.long
 def test_a_chain_of_10000_steps_needs_no_recursion(app, echo):
     step = first = echo.prepare()
     for _ in range(9_999):

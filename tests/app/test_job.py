@@ -36,8 +36,6 @@ from dibs import (
 from dibs.model.message import new_id
 from tests.support.waiting import TIMEOUT, until
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture(params=["memory", "sqlite"])
 def app(request: pytest.FixtureRequest) -> Iterator[Dibs]:
@@ -504,7 +502,6 @@ def test_whoever_waits_is_woken_when_the_job_is_over(app: Dibs) -> None:
     thread.join()
 
 
-@pytest.mark.long
 def test_a_thousand_who_wait_in_one_loop_cost_one_subscription(app: Dibs, monkeypatch: pytest.MonkeyPatch) -> None:
     square = app.task(name="square")(lambda number: number * number)
     jobs = app.enqueue_many([square.prepare(number) for number in range(1000)])

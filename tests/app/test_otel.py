@@ -21,8 +21,6 @@ from dibs.otel import _describe, instrument
 from dibs.testing import Sandbox
 from tests.support.handovers import HANDLINGS, save_once
 
-pytestmark = pytest.mark.core
-
 
 class Traced:
     """An app on a broker of its own, and the spans that it made."""

@@ -12,8 +12,6 @@ from hypothesis import strategies as st
 from dibs import BadOption, Bury, Retry
 from dibs.outcome import ERROR_BYTES, clip_error, is_reason
 
-pytestmark = pytest.mark.core
-
 
 @given(st.text(), st.integers(0, 4000))
 def test_a_clipped_text_fits_whatever_it_was(piece: str, times: int) -> None:

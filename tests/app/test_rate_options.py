@@ -13,8 +13,6 @@ from dibs.client.state import state_of
 from dibs.model.keys import KEYS, MAX_RUNNING, Keys, RateOverride, Terms, read_keys, with_keys
 from dibs.outcome import RetryIn
 
-pytestmark = pytest.mark.core
-
 ORDERED = Limit("books", ordered=True)
 
 

@@ -13,7 +13,6 @@ from dibs import BadArguments, Dibs, Secret, SecretError
 from dibs.testing import Sandbox
 from tests.support.secret_keys import NEW, NEW_ID, OLD, OLD_ID
 
-pytestmark = pytest.mark.core
 #: Written by fernet-go with the key `OLD`.
 FROM_GO = (
     "905f28de:gAAAAABrNxySgsIX8tuKHpgsb1IWpPjDL7riJJOhjDdvZ0-ERLTaMvB7YjyzgjV1As4fK-PjngsvQ-6ltXaI7Lwp9R4030FUhGSyIH1C"

@@ -33,7 +33,6 @@ from dibs import (
 from dibs.testing import Sandbox
 from tests.support.secret_keys import NEW, OLD, OLD_ID
 
-pytestmark = pytest.mark.core
 WORD, DAY = "swordfish", dt.date(2030, 1, 1)
 
 

@@ -13,7 +13,7 @@ from tests.support.handovers import HANDLINGS, save_once
 from tests.support.recording_sentry import init
 from tests.support.waiting import job
 
-pytestmark = [pytest.mark.core, pytest.mark.sentry]
+pytestmark = pytest.mark.sentry
 
 
 @pytest.fixture

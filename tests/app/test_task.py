@@ -21,8 +21,6 @@ from dibs import Backoff, BadArguments, BadName, BadOption, BadTask, Dibs, Unkno
 from dibs.model.message import LONGEST_DELAY, now_ms
 from tests.support.ids import stable
 
-pytestmark = pytest.mark.core
-
 
 def plain(path: str, width: int = 800) -> str:
     """Resize it."""

@@ -18,8 +18,6 @@ import dibs
 import dibs.testing
 from dibs import Cron, DeadLetter, Every, Job, JobInfo, Message, Page, Progress
 
-pytestmark = pytest.mark.core
-
 #: Services, and declarations that dibs never reports. A prepared call has no JSON form on purpose.
 NO_VALUES = {"Dibs", "Control", "Schedules", "Sandbox", "Task", "CurrentJob", "JobCall", "Prepared"}
 NO_VALUES |= {"TaskOptions", "Limit", "Unique", "Header", "Checkpoint"}

@@ -22,8 +22,6 @@ from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def listener():
@@ -42,13 +40,19 @@ def test_a_signal_stops_a_worker_that_is_still_connecting(listener, tmp_path, nu
         assert "Traceback" not in worker.log
 
 
-@pytest.mark.parametrize(("query", "advice"), [("", "add cacert="), ("?cacert=cert.pem", "Use a host name")])
-def test_an_untrusted_certificate_is_explained(listener, tmp_path, monkeypatch, query, advice):
+@pytest.fixture
+def certificate(tmp_path, monkeypatch):
+    """The files of a self-signed certificate and its key, in the current directory."""
     monkeypatch.chdir(tmp_path)
     key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem"
     subprocess.run(f"openssl req -x509 {key} -subj /CN=other -out cert.pem".split(), check=True, capture_output=True)
+    return "cert.pem", "key.pem"
+
+
+@pytest.mark.parametrize(("query", "advice"), [("", "add cacert="), ("?cacert=cert.pem", "Use a host name")])
+def test_an_untrusted_certificate_is_explained(listener, certificate, query, advice):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain("cert.pem", "key.pem")
+    context.load_cert_chain(*certificate)
 
     with contextlib.closing(connect(f"amqps://127.0.0.1:{listener.getsockname()[1]}/{query}")) as broker:
         link = broker._producer().link

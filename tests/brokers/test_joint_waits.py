@@ -28,16 +28,15 @@ def tenants_of(jobs):
     return [job.json()["args"][0] for job in jobs]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("fair", [None, "tenant"])
 @pytest.mark.parametrize(
     ("limits", "tenants"),
     [
         ((OFFBEAT, REQUESTS), 20),
-        pytest.param((OFFBEAT, REQUESTS), 500, marks=pytest.mark.long),
-        pytest.param((TENANTS, Limit("all", running=5)), 20, marks=pytest.mark.long),
-        pytest.param((TOKENS, REQUESTS, TENANTS), 4, marks=pytest.mark.long),
-        pytest.param((TOKENS, REQUESTS, TENANTS), 500, marks=pytest.mark.long),
+        ((OFFBEAT, REQUESTS), 500),
+        ((TENANTS, Limit("all", running=5)), 20),
+        ((TOKENS, REQUESTS, TENANTS), 4),
+        ((TOKENS, REQUESTS, TENANTS), 500),
     ],
 )
 def test_a_backlog_does_not_move_between_its_limits_for_each_start(gate, limits, tenants, fair):
@@ -86,7 +85,6 @@ def test_many_tenants_that_wait_for_one_full_limit_do_not_hide_another_rate(gate
     assert len(gate.run(20)) == 20
 
 
-@pytest.mark.long
 def test_such_tenants_start_in_their_order_and_a_start_does_not_read_them_all(gate):
     holder, waiting = block_tenants(gate, 200)
     gate.finish(holder.id)
@@ -108,7 +106,7 @@ def test_a_tenant_continues_if_its_first_waiting_job_is_cancelled(gate):
     assert {job.id for job in gate.run(13)} == set(waiting[20:40])
 
 
-@pytest.mark.parametrize("size", [1000, pytest.param(100_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("size", [1000, 100_000])
 def test_the_backlog_of_one_tenant_does_not_delay_another(gate, size):
     task = gate.task("call", TOKENS, REQUESTS, TENANTS, fair="tenant")
     gate.enqueue([task.prepare("large", 100 + number % 2 * 600) for number in range(size)], batch=size)
@@ -147,7 +145,6 @@ def test_a_tenant_does_not_wait_behind_the_job_of_one_that_uses_its_turns_elsewh
     assert tenants_of(gate.run(20, lambda _: 1500)).count("b") == 3
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("sizes", [(100,), (100, 1000), (50,) * 60 + (10_000,), (200, 2000, 10_000)], ids=len)
 def test_the_tighter_of_two_rates_is_used_if_the_requests_have_a_burst(gate, sizes):
     task = gate.task("call", TOKENS, Limit("requests", rate=450, per=60, burst=25))
@@ -160,7 +157,7 @@ def test_the_tighter_of_two_rates_is_used_if_the_requests_have_a_burst(gate, siz
 
 
 @pytest.mark.parametrize("watched", [0, 100])
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))])
+@pytest.mark.parametrize("seed", range(20))
 def test_the_best_job_with_room_in_all_its_limits_starts_and_no_other(gate, monkeypatch, seed, watched):
     monkeypatch.setattr(joint_lines, "WATCHED", watched)
     rng, fair = random.Random(seed), "tenant" if seed % 3 == 2 else None

@@ -64,7 +64,6 @@ def test_a_nested_send_survives_the_rollback_of_the_interrupted_one(broker):
     assert ready(broker) == {"a": 1, "nested": len(nested)}
 
 
-@pytest.mark.long
 def test_nested_sends_are_merged_and_refused_at_once_during_a_drain():
     with closing(Dibs("memory://")) as app:
         unique = app.task(name="unique", unique=True)(lambda: None).using(delay=60)
@@ -138,7 +137,6 @@ def test_a_fork_waits_for_a_transaction_and_the_child_has_its_own_copy(broker):
     assert ready(broker) == {"a": 1}
 
 
-@pytest.mark.core
 def test_the_child_of_a_fork_from_c_ends_a_write_whose_rows_were_not_read(broker):
     database, begun, is_forked = broker._engine.database, threading.Event(), threading.Event()
     broker.send([job("a"), job("a")])

@@ -8,8 +8,6 @@ from dibs import BadURL
 from dibs.brokers.schemes import SCHEMES
 from dibs.brokers.url import read
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.mark.parametrize("name", [name for name, scheme in SCHEMES.items() if scheme.driver])
 def test_the_error_names_the_package_to_install(name, monkeypatch):

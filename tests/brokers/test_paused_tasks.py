@@ -15,8 +15,6 @@ from dibs.model.message import now_ms
 from tests.conftest import make_world
 from tests.support.waiting import receive, until
 
-pytestmark = pytest.mark.everyday("rabbitmq")
-
 ONE = Limit("one", running=1)
 
 
@@ -117,7 +115,6 @@ def test_a_replay_with_a_rate_spreads_the_starts(shop):
     assert len(shop.control.dead()) == 1
 
 
-@pytest.mark.everyday
 def test_a_replay_with_a_rate_gives_each_job_its_time(sql_shop):
     jobs = [sql_shop.fail.enqueue() for _ in range(3)]
     sql_shop.app.drain()
@@ -155,7 +152,6 @@ def test_one_claim_delays_the_following_jobs_too(sql_shop):
     assert [(queue.ready, queue.running, queue.delayed) for queue in sql_shop.control.queues()] == [(0, 0, 20)]
 
 
-@pytest.mark.everyday
 def test_a_waiting_worker_sees_a_pause_at_once(sql_shop):
     with closing(sql_shop.app.broker.consume(["default"], limit=1)) as consumer:
         consumer.run_in_background()
@@ -167,7 +163,6 @@ def test_a_waiting_worker_sees_a_pause_at_once(sql_shop):
         assert [each.message.task for each in receive(consumer, 1)] == ["mail"]
 
 
-@pytest.mark.everyday
 def test_a_job_is_never_delayed_for_long_and_workers_extend_its_delay(sql_shop, monkeypatch):
     jobs = [sql_shop.bill.enqueue(), sql_shop.sync.enqueue()]
     sql_shop.control.pause_task("bill")
@@ -180,7 +175,6 @@ def test_a_job_is_never_delayed_for_long_and_workers_extend_its_delay(sql_shop, 
     assert sql_shop.ran == []
 
 
-@pytest.mark.everyday
 def test_calls_of_a_paused_unique_task_still_merge(sql_shop):
     first = sql_shop.index.enqueue()
     sql_shop.control.pause_task("index")
@@ -233,7 +227,6 @@ def test_a_paused_job_keeps_its_place_in_an_order(sql_shop):
     assert sql_shop.ran == ["first", "second"]
 
 
-@pytest.mark.everyday("postgres")
 def test_a_burst_does_not_wait_for_the_jobs_behind_a_paused_one(shop, monkeypatch):
     monkeypatch.setattr(rabbit_consumer, "_PAUSE_DELAY", 3600.0)
     monkeypatch.setattr("dibs.execution.drain._TIMEOUT", 3600.0)  # like a worker, it must not give up
@@ -267,7 +260,6 @@ def test_a_pause_belongs_to_its_namespace(sql_shop):
         assert (other.ran, other.control.paused_tasks()) == ([("bill", 0)], [])
 
 
-@pytest.mark.everyday
 def test_retry_starts_only_jobs_that_wait_for_a_retry(sql_shop):
     failed, planned = sql_shop.call.enqueue(), sql_shop.call.using(delay=600).enqueue()
     sql_shop.app.drain()

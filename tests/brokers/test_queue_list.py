@@ -11,8 +11,6 @@ from dibs.brokers.sql import queue_list
 from dibs.cli.main import main
 from tests.conftest import make_world
 
-pytestmark = pytest.mark.everyday
-
 READERS = {
     "queues": lambda app: {queue.name: queue.ready for queue in app.control.queues()}.get("export-1"),
     "names": lambda app: sum(name == "export-1" for name in app.broker.ledger.queues()),
@@ -73,7 +71,6 @@ def test_a_role_that_may_only_read_still_gets_an_answer(sql_world, capsys):
     assert "first" in capsys.readouterr().out
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("sql_world", ["postgres"], indirect=True)
 @pytest.mark.parametrize("login", ["role", "standby"])
 @pytest.mark.usefixtures("app")

@@ -45,7 +45,6 @@ def find_scheme_tests(source):
     return [node.lineno for node in ast.walk(ast.parse(source)) if is_scheme_test(node)]
 
 
-@pytest.mark.long
 def test_no_file_outside_the_brokers_tests_a_scheme():
     outside = [path for path in SOURCE.rglob("*.py") if not path.is_relative_to(SOURCE / "brokers")]
 

@@ -18,8 +18,6 @@ from dibs.model.message import new_id
 from tests.budgets.programs import environment
 from tests.support.workers import ROOT
 
-pytestmark = pytest.mark.programs
-
 JOBS = 4000
 #: Per job, with the worker's start. Statements are SQLite's, and calls the supervisor's. Messages are those between
 #: the supervisor and the executor, and those to a server. Objects are the jobs that the supervisor handles singly.

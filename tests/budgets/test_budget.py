@@ -9,13 +9,9 @@ import statistics
 import subprocess
 from collections import Counter
 
-import pytest
-
 from dibs.model.message import new_id
 from tests.budgets.programs import WATCHED, environment
 from tests.support.workers import ROOT
-
-pytestmark = pytest.mark.programs
 
 BUDGET = {
     "sqlite": {

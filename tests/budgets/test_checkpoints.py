@@ -5,14 +5,10 @@ import subprocess
 import time
 from contextlib import closing
 
-import pytest
-
 from dibs import Dibs
 from dibs.model.message import new_id
 from tests.budgets.programs import WATCHED, environment
 from tests.support.workers import ROOT
-
-pytestmark = pytest.mark.programs
 
 
 def test_a_tight_loop_of_saves_causes_at_most_one_write_a_second(shared_world, tmp_path):

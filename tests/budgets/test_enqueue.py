@@ -9,8 +9,6 @@ from dibs import Dibs
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from tests.support.tracing import tracing
 
-pytestmark = pytest.mark.everyday
-
 #: About a quarter more than an enqueue needs, so that there is room to extract a function. The count includes the two
 #: that end the tracing, and comprehensions, which are functions in Python 3.11.
 FUNCTIONS = {"sqlite": 72, "postgres": 98}

@@ -18,7 +18,7 @@ from tests.conformance.deploying import ONE, Deployments
 from tests.conformance.gated import work
 from tests.support.waiting import receive, until
 
-pytestmark = [pytest.mark.everyday, pytest.mark.usefixtures("no_upkeep")]
+pytestmark = pytest.mark.usefixtures("no_upkeep")
 
 
 def registration(started, **options):

@@ -8,8 +8,6 @@ import pytest
 
 from dibs.brokers.postgres import wakeups
 
-pytestmark = pytest.mark.everyday
-
 JOBS = 200
 
 

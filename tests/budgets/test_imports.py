@@ -17,8 +17,6 @@ from tests.support.waiting import until
 from tests.support.workers import ROOT, Worker
 from tests.support.worlds import World
 
-pytestmark = pytest.mark.everyday("rabbitmq")
-
 #: What no worker needs, and what only those of another broker do.
 _NEEDLESS = {"email", "http", "importlib.metadata", "multiprocessing", "tempfile", "zipfile"}
 _OTHERS = {

@@ -8,7 +8,7 @@ from tests.brokers.postgres.consumers import long_lease_fixture, no_upkeep_fixtu
 from tests.brokers.postgres.gate_races import open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.everyday, pytest.mark.usefixtures("no_upkeep")]
+pytestmark = pytest.mark.usefixtures("no_upkeep")
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,6 @@ from tests.budgets.programs import PRODUCER, WATCHED, environment
 from tests.support.workers import ROOT
 from tests.support.worlds import World
 
-pytestmark = pytest.mark.programs
-
 
 class Cost(NamedTuple):
     """What one more job takes."""

@@ -3,14 +3,10 @@
 import subprocess
 import sys
 
-import pytest
-
 from dibs.model.message import new_id
 from tests.budgets.counted import JOBS
 from tests.budgets.programs import PRODUCER, environment
 from tests.support.workers import ROOT
-
-pytestmark = pytest.mark.programs
 
 #: About a quarter more than a job needs, so that there is room to extract a function.
 BUDGET = {"sqlite": 150, "postgres": 220, "rabbitmq": 180}

@@ -35,6 +35,5 @@ def test_what_is_no_number_is_refused_with_the_usage(shell: Shell, arguments: li
     assert ran.err.startswith("usage: dibs chaos")
 
 
-@pytest.mark.long
 def test_a_broker_that_can_not_be_reached_is_one_line(shell: Shell, closed_port: int) -> None:
     assert "can't be reached" in shell.refused("chaos", "--url", f"amqp://127.0.0.1:{closed_port}", code=1)

@@ -1,10 +1,6 @@
 """`dibs dead` suggests the nearest queue on a broker that cannot list its queues."""
 
-import pytest
-
 from dibs.model.message import new_id
-
-pytestmark = pytest.mark.everyday
 
 
 def test_a_mistyped_queue_gets_the_apps_nearest_queue_on_rabbitmq(shell, rabbit_node):

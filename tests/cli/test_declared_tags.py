@@ -13,8 +13,6 @@ from dibs.schedules.registrations import Registration
 from tests.schedules.stage import on, snapshot, stage_fixture  # noqa: F401
 from tests.support.waiting import job
 
-pytestmark = pytest.mark.everyday
-
 
 def start_worker(app, started=1):
     consumer = app.broker.consume(["default"], limit=1)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import signal
 
-import pytest
-
 from tests.cli.conftest import TASKS, Shell
 from tests.support.waiting import until
 from tests.support.workers import Worker
@@ -57,7 +55,6 @@ def test_no_file_is_a_problem_and_none_is_made(shell: Shell) -> None:
     assert not (shell.directory / "queue.db").exists()
 
 
-@pytest.mark.long
 def test_a_server_that_does_not_answer_is_an_error(shell: Shell, closed_port) -> None:
     assert "can't be reached" in shell.refused("doctor", "--url", f"amqp://127.0.0.1:{closed_port}/", code=1)
 
@@ -66,7 +63,6 @@ def test_what_is_in_one_process_alone_can_not_be_examined(shell: Shell) -> None:
     assert "memory://" in shell.refused("doctor", "--url", "memory://")
 
 
-@pytest.mark.long
 def test_it_knows_from_running_workers_what_they_know_and_what_they_hold(shell: Shell) -> None:
     (shell.directory / "newer.py").write_text(TASKS.replace("def add", "def subtract"))
     with Worker(

@@ -16,9 +16,7 @@ EMPTY = (
 )
 
 
-@pytest.mark.parametrize(
-    "line", [pytest.param(line, marks=[pytest.mark.long] * (line != "jobs")) for line in EMPTY.split(", ")]
-)
+@pytest.mark.parametrize("line", EMPTY.split(", "))
 def test_an_empty_answer_names_the_broker_and_the_namespace_once(shell, line):
     (shell.directory / "shop.py").write_text("from dibs import Dibs\napp = Dibs(namespace='shop')\n")
     path = str(shell.directory / "queue.db")

@@ -83,7 +83,6 @@ def test_the_suggested_worker_for_a_hidden_module_comes_with_the_fix(shell):
     assert re.search("module 'sched'.* rename yours.*: dibs worker sched:app$", said)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("way", ["cancel", "Ctrl-C"])
 def test_a_reload_says_how_to_end_its_wait_for_a_stuck_job(shell, shared_world, way):
     write(shell, "stuck.py", STUCK.format(url=shared_world.url, namespace=getattr(shared_world, "namespace", "")))

@@ -146,7 +146,6 @@ def test_pending_jobs_count_as_arrivals_and_have_a_column(mill, shell):
     assert row[heads.index("pending")] == "2"
 
 
-@pytest.mark.long
 def test_a_move_does_what_its_preview_says_and_succeeds_although_flows_stay(mill, shell):
     stall(mill)
     mill.result(mill.finish.enqueue([mill.number.prepare(1).ended]))  # a letter whose flow is over

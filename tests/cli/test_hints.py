@@ -7,8 +7,6 @@ import pytest
 from dibs.cli.main import _parser
 from tests.support.waiting import job, until
 
-pytestmark = pytest.mark.everyday
-
 ODD = "-o'brien $(touch ran)"
 
 
@@ -56,7 +54,6 @@ def test_a_mistyped_task_gets_the_nearest_name_and_no_error(shell):
     )
 
 
-@pytest.mark.long
 def test_pasted_commands_reach_the_same_app_broker_and_queue(shell):
     (shell.directory / "my shop.py").write_text(f"import dibs\napp = dibs.Dibs(namespace='shop')\napp.queue({ODD!r})")
     target = ["--app", "my shop.py", "--url", "sqlite:///other.db?share=1"]

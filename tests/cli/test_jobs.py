@@ -136,7 +136,6 @@ def test_following_and_going_back_at_once_is_refused(shell: Shell) -> None:
     assert "--follow" in shell.refused("jobs", "--follow", "--after", "1")
 
 
-@pytest.mark.long
 def test_a_follower_sees_each_step_of_a_job(shell: Shell) -> None:
     first = enqueue(shell, "add", "1")
     log = shell.directory / "followed"
@@ -214,7 +213,6 @@ def test_all_of_a_job_is_there_for_programs(shell: Shell, three: Sequence[str]) 
     assert delayed["due"] > delayed["enqueued"]
 
 
-@pytest.mark.long
 def test_of_a_private_job_nothing_is_shown(shell: Shell) -> None:
     tasks = shell.directory / "tasks.py"
     tasks.write_text(
@@ -255,7 +253,6 @@ def test_a_result_is_printed_as_json(shell: Shell, three: Sequence[str]) -> None
     assert (ran.out, ran.err) == ("3\n", "")
 
 
-@pytest.mark.long
 def test_a_result_is_laid_out_at_a_terminal(shell: Shell) -> None:
     tasks = shell.directory / "tasks.py"
     tasks.write_text(tasks.read_text() + "\n\n@app.task\ndef both() -> dict[str, int]:\n    return {'a': 1}\n")
@@ -270,7 +267,6 @@ def test_a_result_is_laid_out_at_a_terminal(shell: Shell) -> None:
     os.close(ours)
 
 
-@pytest.mark.long
 def test_why_there_is_no_result_is_told_by_the_exit_code(shell: Shell, three: Sequence[str]) -> None:
     _, dead, delayed = three
     failed = shell.dibs("result", dead)
@@ -298,7 +294,6 @@ def test_what_a_failed_job_said_is_one_line_below_its_traceback(shell: Shell) ->
     assert len(last) < 400
 
 
-@pytest.mark.long
 def test_what_was_not_kept_is_told_by_the_exit_code(shell: Shell) -> None:
     tasks = shell.directory / "tasks.py"
     tasks.write_text(tasks.read_text() + "\n\n@app.task(private=True)\ndef hide() -> int:\n    return 1\n")

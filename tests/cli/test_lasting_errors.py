@@ -17,8 +17,6 @@ from tests.support.proxy import Proxy
 from tests.support.waiting import until
 from tests.support.workers import Worker
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
-
 TASKS = """\
 from pathlib import Path
 

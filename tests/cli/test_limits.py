@@ -9,8 +9,6 @@ from tests.support.limited_jobs import block
 from tests.support.waiting import until
 from tests.support.worlds import open_app
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def shop(shell):
@@ -18,8 +16,6 @@ def shop(shell):
         yield made
 
 
-@pytest.mark.long
-@pytest.mark.slow
 def test_a_waiting_job_names_its_holder_and_starts_when_the_limit_is_raised(shell, shared_world):
     def number():
         limits = shell.ok("limits", "--json").json()["limits"]
@@ -40,7 +36,6 @@ def test_a_waiting_job_names_its_holder_and_starts_when_the_limit_is_raised(shel
         until(lambda: number() == [(1, 1, False)])
 
 
-@pytest.mark.slow
 def test_the_id_of_a_merged_call_shows_the_job_that_waits(shell, shared_world):
     with open_app(shared_world, shell) as app, closing(Shop(app)) as shop:
         holder, waiter = block(shop, shop.both, 7, "acme")

@@ -25,8 +25,6 @@ from tests.support.waiting import until
 from tests.support.workers import Worker
 from tests.support.worlds import open_app
 
-pytestmark = pytest.mark.everyday
-
 TASKS = """\
 import time
 from pathlib import Path
@@ -60,7 +58,6 @@ def shell(tmp_path: Path) -> Shell:
     return made
 
 
-@pytest.mark.long
 def test_outcomes_are_counted_by_queue_and_task(shell: Shell) -> None:
     for number in range(3):
         shell.ok("enqueue", "tasks:app.add", str(number))
@@ -79,7 +76,6 @@ def test_outcomes_are_counted_by_queue_and_task(shell: Shell) -> None:
     assert samples["dibs_slots", ()] == 1
 
 
-@pytest.mark.long
 def test_a_worker_reports_its_schedules_and_limits(shell, shared_world):
     with open_app(shared_world, shell) as app:
         code = TASKS.replace("import Dibs", "import Dibs, Every, Limit").replace(
@@ -127,7 +123,6 @@ def test_it_says_who_the_worker_is(shell: Shell) -> None:
         assert dict(labels)["worker"].endswith(f":{scraper.worker.pid}")
 
 
-@pytest.mark.long
 def test_probes_tell_a_worker_that_takes_jobs_from_one_that_ends(shell: Shell) -> None:
     go = shell.directory / "go"
     shell.ok("enqueue", "tasks:app.wait_for", f'"{go}"')
@@ -146,7 +141,6 @@ def test_probes_tell_a_worker_that_takes_jobs_from_one_that_ends(shell: Shell) -
     assert code == 0
 
 
-@pytest.mark.long
 def test_a_worker_that_lost_its_broker_is_well_and_not_ready_until_it_is_back(
     shell: Shell, rabbit_node: Node
 ) -> None:
@@ -221,7 +215,6 @@ def test_garbage_is_refused_and_the_next_one_is_answered(shell: Shell, request_b
         assert "Traceback" not in scraper.worker.log
 
 
-@pytest.mark.long
 def test_scrapers_that_hang_harm_neither_the_worker_nor_other_scrapers(shell: Shell) -> None:
     with scraped(shell) as scraper:
         silent = [scraper.connect() for _ in range(8)]
@@ -290,7 +283,6 @@ def test_without_the_option_nobody_listens(shell: Shell) -> None:
     assert not [link for link in own if link.removeprefix("socket:[").removesuffix("]") in listening]
 
 
-@pytest.mark.slow
 def test_both_ages_grow_while_a_job_blocks_the_only_slot(shell, shared_world):
     namespace = getattr(shared_world, "namespace", "")
     (shell.directory / "tasks.py").write_text(TASKS.replace("Dibs()", f"Dibs(namespace={namespace!r})"))

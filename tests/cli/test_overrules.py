@@ -40,7 +40,6 @@ def test_a_retry_behind_a_paused_key_names_the_command_that_starts_it(shared_wor
         assert actions(app) == [("resume-limit", ("api",), None, "1 key"), ("retry", (job.id,), 1, "")]
 
 
-@pytest.mark.long
 def test_the_commands_that_leave_a_pause_say_so(shell, shop):
     shop.start(job := shop.limited.enqueue("acme"))
     shop.fail(job, 3600, pauses_limit=True)

@@ -3,9 +3,7 @@
 import pytest
 
 
-@pytest.mark.parametrize(
-    "command", ["dead", "dead list fragile", "errors", pytest.param("top", marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("command", ["dead", "dead list fragile", "errors", "top"])
 def test_an_error_is_not_cut_in_a_pipe(shell, command):
     error = "word " * 30 + "end"
     shell.make_dead(error)

@@ -125,8 +125,7 @@ def read_pages(app, ids, flow):
         return {path: client.get(path).raise_for_status().text for path in paths}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("is_marked", [pytest.param(True, marks=pytest.mark.long), False])
+@pytest.mark.parametrize("is_marked", [True, False])
 def test_no_command_page_or_search_shows_a_private_job(shell, shared_world, deploy, is_marked):
     with deploy(shared_world, is_private=is_marked) as before:
         before.app.schedules.put("nightly", Every(hours=24), before.fail.prepare(SECRET))
@@ -185,7 +184,6 @@ def assert_that_groups_lead_to_their_letters(shell, app, job_id):
     assert group in [each.id for each in app.control.errors().groups]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("runs", ["worker", "drain"])
 def test_the_handle_of_an_unmarked_job_still_gets_its_result_and_its_error(shell, shared_world, deploy, runs):
     with deploy(shared_world, is_private=False) as before:
@@ -214,7 +212,6 @@ def test_the_handle_of_an_unmarked_job_still_gets_its_result_and_its_error(shell
         assert rolled_back.app.job(done.id).info().log == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
 def test_a_job_from_another_language_is_hidden_and_keeps_its_result(shell, shared_world, deploy):
     with deploy(shared_world, is_private=True) as vault, start_worker(shell) as worker:

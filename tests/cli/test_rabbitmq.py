@@ -26,7 +26,6 @@ def rabbit_shell(shell: Shell, rabbit_node: Node) -> Shell:
     return shell
 
 
-@pytest.mark.long
 def test_a_dead_letter_from_its_failure_to_its_end(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     ids = [shell.ok("enqueue", "tasks:app.fail", f'"number {number}"').out.strip() for number in range(2)]
@@ -45,7 +44,6 @@ def test_a_dead_letter_from_its_failure_to_its_end(rabbit_shell: Shell) -> None:
     assert shell.ok("purge", "fragile", "--yes").out == "purged 1\n"
 
 
-@pytest.mark.everyday
 def test_of_letters_with_one_id_those_that_fit_the_filter_are_dropped(rabbit_shell: Shell, rabbit_node: Node) -> None:
     shell = rabbit_shell
     with closing(RabbitWorld(rabbit_node)) as world:
@@ -100,7 +98,6 @@ def test_without_an_app_and_a_ledger_it_must_be_told_the_queue(rabbit_shell: She
     assert "can't list its queues. Name a queue" in rabbit_shell.refused(*command.split(), DIBS_APP="", DIBS_URL=url)
 
 
-@pytest.mark.long
 def test_queues_that_nobody_names_are_known_from_the_ledger(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     (job,) = shell.ok("enqueue", "tasks:app.fail", '"me"').out.split()
@@ -116,20 +113,17 @@ def test_queues_that_nobody_names_are_known_from_the_ledger(rabbit_shell: Shell)
     assert "ValueError" in shell.ok("dead", "show", job, DIBS_APP="bare:app").out
 
 
-@pytest.mark.everyday
 def test_what_it_can_not_purge_is_told_in_one_line(rabbit_shell: Shell) -> None:
     rabbit_shell.ok("send", "plain", "one")
 
     assert "delayed" in rabbit_shell.refused("purge", "plain", "--state", "delayed", "--yes")
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("command", [["dead", "list"], ["purge", "--yes"]], ids=" ".join)
 def test_a_queue_that_is_not_there_is_told_in_one_line(rabbit_shell: Shell, command: list[str]) -> None:
     assert "'nosuch'" in rabbit_shell.refused(*command, "nosuch")
 
 
-@pytest.mark.long
 def test_a_job_from_its_enqueue_to_its_result(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     done = shell.ok("enqueue", "tasks:app.add", "1").out.strip()
@@ -150,7 +144,6 @@ def test_a_job_from_its_enqueue_to_its_result(rabbit_shell: Shell) -> None:
     assert "\nresult:\n3\n" in shell.ok("job", done).out
 
 
-@pytest.mark.long
 def test_a_cancel_is_a_request_that_a_worker_carries_out(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     job_id = shell.ok("enqueue", "tasks:app.add", "1").out.strip()
@@ -165,7 +158,6 @@ def test_a_cancel_is_a_request_that_a_worker_carries_out(rabbit_shell: Shell) ->
     assert "was cancelled" in shell.refused("result", job_id, "--wait", "20", code=6)
 
 
-@pytest.mark.long
 def test_a_pause_is_shown_and_ended(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     shell.ok("send", "plain", "one")
@@ -192,7 +184,6 @@ def test_workers_answer_a_ping(rabbit_shell: Shell) -> None:
         assert sorted(told["queues"]) == ["default", "fragile", "plain"]
 
 
-@pytest.mark.long
 def test_during_an_alarm_all_is_told_but_who_is_at_work(rabbit_shell: Shell, rabbit_node: Node) -> None:
     shell = rabbit_shell
     job_id = shell.ok("enqueue", "tasks:app.add", "1", "--delay", "600").out.strip()
@@ -233,7 +224,6 @@ def test_without_a_ledger_whoever_asks_is_told_so(rabbit_shell: Shell) -> None:
     assert shell.ok("queues").out != ""
 
 
-@pytest.mark.everyday
 def test_a_move_says_that_it_cannot_list_the_queues_of_a_family(rabbit_shell: Shell) -> None:
     shell = rabbit_shell
     with (shell.directory / "tasks.py").open("a") as file:

@@ -9,8 +9,6 @@ from tests.cli.scraping import scraped
 from tests.support.proxy import Proxy
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
-
 READY = 200, "ready\n"
 
 

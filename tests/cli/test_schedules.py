@@ -8,8 +8,6 @@ from tests.support.stored_schedules import TICKS, record, store, store_each_stat
 from tests.support.waiting import until
 from tests.support.worlds import open_app
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def app(shell):
@@ -18,8 +16,6 @@ def app(shell):
         yield made
 
 
-@pytest.mark.long
-@pytest.mark.slow
 def test_a_schedule_is_listed_paused_run_resumed_and_removed(shell, shared_world):
     with open_app(shared_world, shell) as app:
         assert shell.dibs("schedules", "run", "daily").code != 0

@@ -37,7 +37,6 @@ def python(shell, *words):
     return ran.stdout + ran.stderr
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("flags", [[], ["--preload"]])
 def test_a_worker_names_a_second_app_once(shell, flags):
     write(shell)
@@ -45,14 +44,12 @@ def test_a_worker_names_a_second_app_once(shell, flags):
     assert shell.ok("worker", "main", "-p", "2", "--burst", *flags).err.count(NAMED) == 1
 
 
-@pytest.mark.long
 def test_an_embedded_worker_names_a_second_app(shell):
     write(shell)
 
     assert python(shell, "-c", "import main\nwith main.app.worker(): pass").count(NAMED) == 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("silenced", [[], ["dibs.W004"]])
 def test_under_django_the_fix_and_the_switch_are_those_of_the_check(shell, silenced):
     pytest.importorskip("django")
@@ -77,7 +74,6 @@ def test_the_doctor_names_a_second_app_and_passes(shell, arguments, severity):
     assert found["mend"].endswith("dibs worker billing:app")
 
 
-@pytest.mark.long
 def test_the_doctor_accepts_a_second_app_with_its_own_worker(shell):
     write(shell, billing=BILLING.format("").replace("schedule=Every(hours=1)", "queue='billing'"))
     program = """\
@@ -145,7 +141,6 @@ def test_a_function_of_another_module_is_not_suggested():
     assert not advise_other_import("shop.tasks.greet", ["blog.tasks.greet", "greet", "myshop.tasks.greet"])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "advice"), [("billing.remind", "import it in billing"), ("shop.tasks.add", "worker shop.tasks")]
 )

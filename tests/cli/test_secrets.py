@@ -18,7 +18,6 @@ from tests.support.secret_keys import NEW, NEW_ID, OLD, OLD_ID
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import ROOT, Worker
 
-pytestmark = pytest.mark.slow
 #: The second is an ordinary argument. Where the search finds it, it would find the first.
 WORD, VISIBLE = "swordfish", "marlin"
 VAULT = """

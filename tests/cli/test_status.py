@@ -97,7 +97,6 @@ def test_a_broker_that_is_not_there_is_one_line_and_another_code(shell: Shell, c
     shell.refused("status", DIBS_URL="sqlite:////nosuch/directory/queue.db", code=1)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("term", ["dumb", "xterm"])
 def test_in_a_pipe_top_prints_one_snapshot(shell: Shell, term: str) -> None:
     shell.make_dead("boom")

@@ -28,7 +28,6 @@ def start_worker(shell: Shell, *arguments: str) -> Worker:
     return Worker(*arguments, directory=shell.directory / "log", env=shell.env, cwd=shell.directory)
 
 
-@pytest.mark.long
 def test_what_waits_is_cancelled_and_each_is_told(shell: Shell) -> None:
     ready, delayed = enqueue(shell), enqueue(shell, "--delay", "60")
 
@@ -69,7 +68,6 @@ def test_an_unknown_id_among_others_is_named_and_the_others_are_cancelled(shell:
     assert ran.err.count("\n") == 1
 
 
-@pytest.mark.long
 def test_a_paused_queue_says_so_and_nothing_of_it_is_started(shell: Shell) -> None:
     job_id = enqueue(shell)
     assert shell.ok("pause", "default").out == "paused default\n"
@@ -108,7 +106,6 @@ def test_a_name_that_no_queue_can_have_is_refused(shell: Shell, command: str) ->
     assert "'a*'" in shell.refused(command, "default", "a*")
 
 
-@pytest.mark.long
 def test_workers_are_shown_while_they_live(shell: Shell) -> None:
     shell.make_empty()
     shell.ok("queues", "--app", "tasks:app")

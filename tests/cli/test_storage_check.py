@@ -12,8 +12,6 @@ from tests.support.rooted import as_root
 from tests.support.waiting import until
 from tests.support.worlds_sqlite import SqliteWorld
 
-pytestmark = [pytest.mark.slow, pytest.mark.everyday]
-
 
 def wait_idle(shell, scraper, *options):
     """Let the worker finish a job. It writes just after "worker ready", and would back off if that failed."""
@@ -34,7 +32,6 @@ def assert_not_ok(ran, cause):
     assert cause in ran.err
 
 
-@pytest.mark.long
 def test_health_checks_fail_until_a_full_disk_has_space_again(shell, tmp_path):
     volume, instead = tmp_path / "volume", "only a volume of its own can be filled"
     volume.mkdir()
@@ -85,7 +82,6 @@ def test_the_check_fails_on_a_full_database_although_one_job_would_fit_into_a_ga
             broker.check_storage()
 
 
-@pytest.mark.long
 def test_health_checks_fail_during_an_alarm(shell, rabbit_node):
     with scraped(shell, "--url", rabbit_node.url) as scraper, rabbit_node.alarm():
         assert_not_ready(scraper, "low on memory")

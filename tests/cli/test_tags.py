@@ -8,8 +8,6 @@ from dibs.outcome import Dead
 from tests.support.searching import ODD, bury, jobs
 from tests.support.waiting import job, receive, until
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def buried(shell):
@@ -22,8 +20,6 @@ def dead(shell, *words):
     return {each["id"] for each in shell.ok("dead", "list", "--json", *words).json()}
 
 
-@pytest.mark.long
-@pytest.mark.slow
 def test_the_same_words_find_replay_and_drop_jobs(shell, shared_world):
     bury(shared_world.open())
     namespace = getattr(shared_world, "namespace", "")

@@ -2,8 +2,6 @@
 
 from contextlib import closing
 
-import pytest
-
 from dibs.ledger.periods import HOUR, floor
 from dibs.model.message import now_ms
 from tests.support.settling import done, settle
@@ -14,7 +12,6 @@ def printed(shell, *arguments):
     return shell.ok("tasks", *arguments).out
 
 
-@pytest.mark.long
 def test_a_workers_runs_and_release_are_shown_with_the_next_steps(shell):
     shell.ok("enqueue", "tasks:app.fail")
     shell.ok("worker", "tasks:app", "--burst", "-p", "1", DIBS_RELEASE=" 1.5\x1b[2J\n0 ")

@@ -16,8 +16,6 @@ from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 from tests.support.workers import Worker
 
-pytestmark = pytest.mark.everyday
-
 SECRET = "s3cr3t"
 
 
@@ -37,7 +35,6 @@ def test_its_first_line_says_where_what_and_how_much(shell: Shell) -> None:
     assert "slots=2" in line
 
 
-@pytest.mark.long
 def test_a_burst_ends_when_nothing_is_ready(shell: Shell) -> None:
     for number in range(3):
         shell.ok("enqueue", "tasks:app.add", str(number))
@@ -53,7 +50,6 @@ def test_the_app_may_be_named_by_the_environment(shell: Shell) -> None:
     shell.ok("worker", "-p", "1", "--burst", DIBS_APP="tasks:app")
 
 
-@pytest.mark.long
 def test_only_the_queues_that_were_named_are_worked_on(shell: Shell) -> None:
     shell.ok("enqueue", "tasks:app.add", "1")
     shell.ok("send", "plain", "x", "--app", "tasks:app")
@@ -64,7 +60,6 @@ def test_only_the_queues_that_were_named_are_worked_on(shell: Shell) -> None:
     assert shell.counts("plain").ready == 0
 
 
-@pytest.mark.long
 def test_a_stranger_to_the_app_is_set_aside(shell: Shell) -> None:
     shell.ok("send", "default", "no consumer here")
     shell.ok("send", "plain", "bury")
@@ -76,7 +71,6 @@ def test_a_stranger_to_the_app_is_set_aside(shell: Shell) -> None:
         assert letter["reason"] == reason
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_told_to_stop_it_ends_in_order(shell: Shell, number: signal.Signals) -> None:
     with running(shell, "tasks:app", "-p", "2") as worker:
@@ -155,7 +149,6 @@ async def wait():
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("module", "task", "slots"),
     [
@@ -187,7 +180,6 @@ def move():
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("slots", ["1", "2"])
 def test_what_a_job_sets_as_context_is_not_there_for_the_next_one(shell: Shell, slots: str) -> None:
     (shell.directory / "hooked.py").write_text(HOOKED + MOVING)
@@ -213,7 +205,6 @@ def patient(left):
 """
 
 
-@pytest.mark.long
 def test_a_task_that_waits_for_other_jobs_is_told_of_once(shell: Shell) -> None:
     (shell.directory / "parents.py").write_text(PARENTS)
     jobs = [shell.ok("enqueue", f"parents:app.{task}", "1").out.strip() for task in ("parent", "patient", "parent")]
@@ -251,7 +242,6 @@ def secret_url(rabbit_node: Node):
         yield url
 
 
-@pytest.mark.long
 def test_on_rabbitmq_the_password_is_never_shown(shell: Shell, secret_url: str) -> None:
     shell.env["DIBS_URL"] = secret_url
     sent = shell.ok("send", "plain", "secretly", "--app", "tasks:app")
@@ -305,7 +295,6 @@ def nobody() -> Iterator[str]:
         yield f"amqp://user:{SECRET}@127.0.0.1:{held.getsockname()[1]}/"
 
 
-@pytest.mark.long
 def test_a_server_that_is_not_there_is_told_in_one_line(shell: Shell, nobody: str) -> None:
     said = shell.refused("queues", "q", "--url", nobody, code=1)
 
@@ -353,7 +342,6 @@ def test_a_traceback_of_the_apps_module_shows_no_password(shell: Shell) -> None:
         assert SECRET not in ran.err
 
 
-@pytest.mark.long
 def test_its_log_may_be_json(shell: Shell) -> None:
     shell.ok("enqueue", "tasks:app.fail", '"s3cr3t"')
 

@@ -7,8 +7,6 @@ import pytest
 
 from tests.support.waiting import TIMEOUT
 
-pytestmark = pytest.mark.long
-
 PATCHES = {
     "gevent": "import gevent.monkey; gevent.monkey.patch_all()",
     "eventlet": "import eventlet; eventlet.monkey_patch()",
@@ -127,14 +125,12 @@ def test_a_call_that_waits_for_sqlite_lets_the_holder_of_the_lock_run(tmp_path, 
     run(library, LOCKS, f"sqlite:///{tmp_path}/jobs.db")
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("code", [COROUTINES, PAGE], ids=["calls", "dashboard"])
 @pytest.mark.parametrize("library", PATCHES)
 def test_a_greenlet_wakes_the_coroutine_that_waits_for_it(tmp_path, library, code):
     run(library, code, f"sqlite:///{tmp_path}/jobs.db")
 
 
-@pytest.mark.core
 @pytest.mark.parametrize("library", PATCHES)
 def test_a_patched_coroutine_embeds_a_worker(library, tmp_path, monkeypatch):
     (tmp_path / "shop.py").write_text(f"{PATCHES[library]}\nimport dibs\napp = dibs.Dibs('sqlite:///jobs.db'){SHOP}")

@@ -24,7 +24,6 @@ def lock(app):
     return closing(holder)
 
 
-@pytest.mark.long
 def test_timeouts_hold_while_a_new_queue_cannot_be_declared(app):
     with lock(app):
         app.task(name="other", queue="new")(lambda: None)

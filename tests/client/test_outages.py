@@ -131,7 +131,7 @@ def give_up_a_login(app, proxy, monkeypatch, poll=POLLS["result"]):
 
 
 @servers
-@pytest.mark.parametrize("name", [pytest.param("result", marks=pytest.mark.everyday("postgres")), "aresult", "jobs"])
+@pytest.mark.parametrize("name", ["result", "aresult", "jobs"])
 def test_a_login_that_outlasts_a_poll_serves_a_later_one(app, proxy, monkeypatch, name):
     give_up_a_login(app, proxy, monkeypatch, POLLS[name])
 
@@ -222,7 +222,6 @@ def test_a_purge_whose_commit_is_not_answered_is_not_repeated(app, world, proxy)
 
 
 @servers
-@pytest.mark.long
 def test_reads_and_a_cancel_survive_a_restart(app, world, proxy):
     assert all(read(app) for read in READS.values())
 
@@ -236,7 +235,6 @@ def test_reads_and_a_cancel_survive_a_restart(app, world, proxy):
 
 
 @postgres
-@pytest.mark.long
 def test_a_cancel_moves_to_the_new_primary(world):
     node = world.node
     with (

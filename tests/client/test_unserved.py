@@ -12,8 +12,6 @@ from dibs import BrokerUnavailable, Dibs, ResultPending
 from dibs.client import unserved
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday
-
 each_form = pytest.mark.parametrize(
     "wait",
     [lambda job, timeout: job.result(timeout), lambda job, timeout: asyncio.run(job.aresult(timeout))],

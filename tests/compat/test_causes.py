@@ -41,7 +41,6 @@ elif __name__ == "__main__":
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", ["0.4.0"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_both_versions_put_a_failure_with_a_cause_into_the_same_group(shared_world, tmp_path, release):

@@ -22,7 +22,6 @@ def test_no_rule_is_broken_while_claims_of_both_versions_collide(postgres_world,
         assert fleet.repeated() == []
 
 
-@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_no_rule_is_broken_while_colliding_workers_are_upgraded_and_rolled_back(postgres_world, tmp_path):
     with CollidingFleet(postgres_world, tmp_path) as fleet:

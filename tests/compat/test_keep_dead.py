@@ -13,7 +13,6 @@ work = app.task(name="work")(lambda: "done")
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", [NEWEST])
 def test_the_released_version_works_on_and_shows_the_drop(shared_world, tmp_path, release):
     namespace, broker = getattr(shared_world, "namespace", ""), shared_world.open()

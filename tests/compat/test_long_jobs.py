@@ -49,7 +49,6 @@ def test_the_other_version_continues_at_a_checkpoint_and_buries_a_started_job(
             until(lambda: once.status() == "done")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", ["0.4.0", NEWEST])
 @pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
 def test_a_new_worker_saves_in_the_queue_of_an_old_one_and_an_old_one_continues_from_there(

@@ -101,7 +101,6 @@ def test_old_jobs_leave_a_removed_rate_and_the_old_version_reads_the_overrules(s
     assert "resume-limit" in old.dibs("audit")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", ["0.4.0", NEWEST])
 @pytest.mark.parametrize("order", [1, -1], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
@@ -126,7 +125,6 @@ def test_waiting_jobs_follow_the_newest_worker_of_either_version(shared_world, t
             wait_for_limit(names[0])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", ["0.4.0"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
 def test_a_deployment_that_the_release_has_undone_is_applied_again(shared_world, tmp_path, release):
@@ -143,7 +141,6 @@ def test_a_deployment_that_the_release_has_undone_is_applied_again(shared_world,
             until(lambda: delayed_by_limit(app) == {})
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", ["0.4.0"])
 @pytest.mark.parametrize("order", [1, -1], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
@@ -187,7 +184,6 @@ def test_this_version_undoes_no_change_until_a_newer_worker_of_the_release_has_l
         new.until(lambda: delayed_by_limit(app) == {"new": 1})
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", ["0.4.0"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_a_replay_heals_a_flow_that_a_moved_limit_has_stranded(shared_world, tmp_path, release):

@@ -25,7 +25,6 @@ elif __name__ == "__main__":
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("release", ["0.4.0"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_an_older_version_carries_a_token_unchanged(shared_world, tmp_path, release):

@@ -40,9 +40,7 @@ def produce():
     [(release, broker) for release in ("0.2.0", "0.4.0", NEWEST) for broker in BROKERS[release]],
     indirect=["shared_world"],
 )
-@pytest.mark.parametrize(
-    "order", [("old", "new"), pytest.param(("new", "old"), marks=pytest.mark.long)], ids="-".join
-)
+@pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids="-".join)
 def test_no_key_has_two_holders_and_every_call_gets_a_result(shared_world, tmp_path, release, order):
     (tmp_path / "gated.py").write_text(PROGRAM)
     variables = {

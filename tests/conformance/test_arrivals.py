@@ -5,8 +5,6 @@ from __future__ import annotations
 import time
 from contextlib import closing
 
-import pytest
-
 from dibs import Dibs
 from dibs.brokers.tables.ledger import arrivals
 from dibs.model.message import now_ms
@@ -68,7 +66,6 @@ def test_a_delayed_job_arrives_when_it_is_due_and_only_a_job_that_has_arrived_ca
     assert sum(found.cancelled["a"].values()) == 1
 
 
-@pytest.mark.long
 def test_a_pending_job_does_not_arrive_again_when_its_input_ends(world: World) -> None:
     with closing(Dibs(world.url, namespace=getattr(world, "namespace", ""))) as app:
 

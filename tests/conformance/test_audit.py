@@ -19,8 +19,6 @@ from dibs.operations.limits import reset_limit, set_limit
 from tests.conformance.asking import drain_until, found
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday("rabbitmq")
-
 
 @pytest.fixture
 def local():
@@ -81,7 +79,6 @@ def test_the_audit_is_bounded_and_is_read_by_range(app, monkeypatch):
     assert app.control.audit()[0].user == "a\0'<b>"
 
 
-@pytest.mark.everyday("postgres")
 def test_jobs_are_selected_up_to_a_time(app):
     @app.task(name="idle")
     def idle(): ...
@@ -143,7 +140,6 @@ def test_a_failed_record_warns_and_the_action_stands(local, monkeypatch, caplog)
     assert "(pause) was carried out, but may be missing from the audit. The disk is full." in caplog.text
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
 def test_a_purge_works_during_an_alarm_and_warns_about_its_record(app, rabbit_node, caplog):
     app.queue("emails")

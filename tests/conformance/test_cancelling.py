@@ -36,7 +36,6 @@ def test_a_waiting_job_is_cancelled_and_never_run(world: World) -> None:
     assert found.ended is not None
 
 
-@pytest.mark.everyday
 def test_a_job_that_was_cancelled_when_it_was_dead_runs_when_it_is_replayed(world: World) -> None:
     broker = world.open()
     message = job("a")
@@ -56,7 +55,6 @@ def test_a_job_that_was_cancelled_when_it_was_dead_runs_when_it_is_replayed(worl
     life(broker, message.id, lambda found: found.status == "done")
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_delayed_job_is_cancelled_and_never_run(world: World) -> None:
     broker = world.open()
     message = job("a", delay=1.0)
@@ -84,7 +82,6 @@ def test_whoever_waits_for_a_job_is_told_that_it_was_cancelled(world: World) -> 
     assert broker.ledger.endings([message.id])[message.id].status == "cancelled"
 
 
-@pytest.mark.everyday("postgres")
 def test_who_runs_a_job_is_told_to_cancel_it(world: World) -> None:
     broker = world.open()
     first, second = job("a"), job("a")
@@ -169,7 +166,6 @@ def test_a_job_that_ends_before_it_is_cancelled_has_ended_so_for_all(world: Worl
     assert list(consumer.cancelled()) == []
 
 
-@pytest.mark.everyday
 def test_a_job_that_was_cancelled_before_its_end_is_cancelled_for_all(world: World) -> None:
     broker = world.open()
     message = job("a")
@@ -202,7 +198,6 @@ def test_a_job_that_fails_while_it_is_to_be_cancelled_does_not_come_again(world:
     assert [(each.outcome, each.error) for each in found.runs] == [("retry", "boom")]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_job_that_is_given_back_while_it_is_to_be_cancelled_is_not_run_again(world: World) -> None:
     broker = world.open()
     released, given_back = job("a"), job("a")
@@ -252,7 +247,6 @@ def test_cancelling_what_is_over_changes_nothing(world: World, outcome: Outcome)
     assert broker.ledger.job(message.id) == before
 
 
-@pytest.mark.everyday("postgres")
 def test_cancelling_what_nobody_knows_says_so_where_that_is_known(world: World) -> None:
     broker = world.open()
     broker.send([job("a")])

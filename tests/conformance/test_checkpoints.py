@@ -11,8 +11,6 @@ from tests.conformance.gated import Shop
 from tests.conformance.saving import HOUR, hand_over, long_work, save, saved, snooze, start, values
 from tests.support.waiting import receive, until
 
-pytestmark = pytest.mark.everyday("postgres")
-
 
 @pytest.fixture
 def shop(app):
@@ -64,7 +62,6 @@ def test_a_dead_letter_keeps_the_newest_values_for_its_replay(world):
     assert values(receive(consumer, 1)[0].message) == {"last": 2}
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_an_awaited_save_is_answered_and_kept(world):
     _, consumer, delivery = start(world)
 

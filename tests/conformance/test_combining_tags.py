@@ -101,7 +101,6 @@ def test_pause(app, work):
     assert_kept(app, "ready", work.enqueue())
 
 
-@pytest.mark.everyday("postgres")
 def test_purge(app, work):
     job = work.enqueue()
     assert_kept(app, "ready", job)
@@ -124,7 +123,6 @@ def test_replay(app, work, seen):
     assert seen == [(TAGS, HEADERS)] * 2
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 @pytest.mark.parametrize("is_source", [True, False])
 def test_move(app, tmp_path, is_source):
@@ -143,7 +141,6 @@ def test_move(app, tmp_path, is_source):
         until(lambda: found(source, tags=TAGS) == [])
 
 
-@pytest.mark.everyday("postgres")
 def test_enqueue_many(app, work):
     job, other = app.enqueue_many([work.prepare(), work.using(tags={"order": 8}, headers=None).prepare()])
 

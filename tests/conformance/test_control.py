@@ -9,8 +9,6 @@ from dibs import BadOption, UnknownQueue
 from tests.conformance.asking import drain_until, found, snapshot
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday("postgres")
-
 
 @pytest.fixture
 def control(app):

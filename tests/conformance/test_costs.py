@@ -26,7 +26,6 @@ def hours_until_the_next_start(shop):
     return round((shop.info("tokens").busiest[0].next_start - now_ms()) / 1000 / HOUR)
 
 
-@pytest.mark.everyday
 def test_a_job_starts_whatever_it_costs_and_the_next_one_waits_for_that_cost(shop):
     call = shop.task("call", limit=BY_NOTE)
 

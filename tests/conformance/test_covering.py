@@ -26,7 +26,6 @@ def assert_waits(mill, task, job):
     mill.has("ready", job)
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("kind", KEYS)
 def test_the_next_job_of_a_key_starts_when_the_last_child_has_ended(mill, kind):
     child = mill.part(1)

@@ -2,16 +2,12 @@
 
 import traceback
 
-import pytest
-
 from dibs.cli.output.dead_letter_format import as_summary, dated
 from dibs.model.error_groups import group_letters
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, cause_of, clip_error
 from tests.support.settling import take
 from tests.support.waiting import job, until
-
-pytestmark = pytest.mark.everyday("postgres")
 
 
 def text_of(error, cause=None):

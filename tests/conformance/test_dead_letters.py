@@ -108,7 +108,6 @@ def test_pages_may_be_of_a_selection(world: World) -> None:
     assert (first.message.id, second.message.id) == ("u1", "u2")
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_page_behind_one_that_is_gone_begins_at_the_oldest(world: World) -> None:
     broker = world.open()
     bury(broker, "a", [b"one", b"two"])

@@ -62,7 +62,6 @@ def test_steady_calls_postpone_the_job_only_until_max_wait(shop):
     assert job.info().due <= after + HOUR_MS + 10
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_the_last_call_gives_the_job_its_arguments_headers_and_tags(shop):
     index = debounced(shop, 0.05, max_wait=HOUR)
     job = index.using(headers={"first": 1, "n": 1}, tags={"first": 1, "n": 1}).enqueue(7, "first")
@@ -182,7 +181,6 @@ def test_a_call_gives_its_arguments_to_the_retry_and_to_the_following_job(shop):
     shop.has("index", running=1, delayed=1)
 
 
-@pytest.mark.everyday
 def test_a_retry_takes_the_limit_key_of_the_newer_arguments(shop):
     index = debounced(shop, 0.01, limit=Limit("one", running=1).by("note"))
     shop.start(index.enqueue(1, "full"))
@@ -196,7 +194,6 @@ def test_a_retry_takes_the_limit_key_of_the_newer_arguments(shop):
     assert shop.starts_nothing()
 
 
-@pytest.mark.everyday
 def test_a_replay_keeps_its_arguments_and_gives_them_to_no_other_job(shop):
     index = debounced(shop, 0.01)
     shop.start(dead := index.enqueue(7, "old"))
@@ -225,7 +222,6 @@ def test_a_job_that_waits_for_its_limit_still_takes_the_last_arguments(shop):
     assert shop.start(job).message.json()["args"] == [7, "last"]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_the_last_arguments_bring_their_own_limit_key(shop):
     index = debounced(shop, 0.01, limit=Limit("one", running=1).by("note"))
     shop.start(index.enqueue(1, "full"))
@@ -239,7 +235,6 @@ def test_the_last_arguments_bring_their_own_limit_key(shop):
     assert shop.start(job).message.json()["args"] == [7, "free"]
 
 
-@pytest.mark.everyday("postgres")
 def test_a_header_in_the_key_keeps_tenants_apart(shop):
     index = shop.task("index", unique=Unique(by=("key", Header("tenant")), debounce=0.01))
 
@@ -249,7 +244,6 @@ def test_a_header_in_the_key_keeps_tenants_apart(shop):
     assert shop.start(ours, theirs)
 
 
-@pytest.mark.everyday("postgres")
 def test_a_call_does_not_replace_the_arguments_of_a_member_of_a_flow(shop):
     index = debounced(shop, 0.01)
     member = index.prepare(7, "member")
@@ -262,7 +256,6 @@ def test_a_call_does_not_replace_the_arguments_of_a_member_of_a_flow(shop):
     shop.has("index", running=1, waiting=1)
 
 
-@pytest.mark.everyday
 def test_a_call_without_debounce_starts_the_waiting_job_with_its_arguments(shop):
     index = debounced(shop, HOUR)
     job = index.enqueue(7, "draft")

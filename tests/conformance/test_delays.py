@@ -85,7 +85,6 @@ def test_a_long_delay_does_not_hold_up_a_short_one(world: World) -> None:
     assert receive_nothing(consumer)
 
 
-@pytest.mark.long
 def test_delays_end_in_the_order_in_which_they_are_due(world: World) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=3)

@@ -111,9 +111,7 @@ def release(app):
     return partial(Release, app)
 
 
-@pytest.mark.parametrize(
-    "way", [pytest.param("ready", marks=pytest.mark.everyday), "delayed", "pending", "output", "nested"]
-)
+@pytest.mark.parametrize("way", ["ready", "delayed", "pending", "output", "nested"])
 def test_a_limit_moves_from_a_waiting_job_to_its_children(release, way, caplog):
     job = release(sync=COVERING).fan_out(way)
 
@@ -204,7 +202,6 @@ def test_a_limit_moves_from_the_children_to_a_job_that_waits_for_them(release, c
     assert "jobs fanned out before their task got its covering key" in caplog.text
 
 
-@pytest.mark.everyday
 def test_a_new_tag_finds_the_waiting_jobs_of_flows(release):
     old = release()
     parent = old.fan_out("pending")

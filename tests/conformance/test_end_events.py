@@ -179,7 +179,6 @@ def kinds_of_jobs():
     ]
 
 
-@pytest.mark.everyday
 @on_each_engine
 @pytest.mark.parametrize("way", WAYS)
 def test_each_way_to_end_gives_exactly_one_event(scene, way):
@@ -235,7 +234,6 @@ def test_a_replayed_job_ends_again_and_a_private_error_stays_out(scene):
     ]
 
 
-@pytest.mark.everyday
 @on_each_engine
 def test_a_job_does_not_end_if_its_event_cannot_be_handled(scene, monkeypatch):
     delivery = scene.start(job("a"))
@@ -272,7 +270,6 @@ def test_a_cancelled_tick_that_is_not_kept_is_recorded_as_cancelled(stage, is_pr
     assert history(app) == ["00:01 cancelled", "00:02 waiting"]
 
 
-@pytest.mark.everyday
 @on("sqlite", "postgres")
 def test_a_tick_that_ends_in_a_recovery_is_recorded_in_its_own_namespace(stage):
     first, second = (

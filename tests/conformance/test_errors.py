@@ -1,7 +1,5 @@
 """Groups of errors: their counts over time, and the jobs and dead letters that belong to them."""
 
-import pytest
-
 from dibs.ledger import periods
 from dibs.model.error_groups import group_letters, kind_of
 from dibs.model.message import now_ms
@@ -10,8 +8,6 @@ from dibs.outcome import Dead, Done, RetryIn, Run
 from tests.support.errors import listed, report, traceback_of
 from tests.support.settling import take
 from tests.support.waiting import job, until
-
-pytestmark = pytest.mark.everyday("postgres")
 
 HOUR = periods.HOUR
 

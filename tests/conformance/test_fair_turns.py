@@ -47,7 +47,6 @@ def test_the_jobs_of_one_batch_take_turns(shop):
     assert run(shop, 6) == "ababab"
 
 
-@pytest.mark.everyday("postgres")
 def test_a_new_tenant_does_not_wait_for_a_backlog_and_has_saved_no_turns(shop):
     sync = shop.task("sync", fair="key")
     shop.app.enqueue_many(sync.prepare("a") for _ in range(100))
@@ -71,7 +70,6 @@ def test_a_new_tenant_does_not_wait_for_the_backlog_of_a_limit_that_other_jobs_h
     assert run(shop, 5).count("b") == 2
 
 
-@pytest.mark.everyday("postgres")
 def test_a_single_tenant_may_use_all_slots(shop):
     jobs = enqueue(shop.task("sync", fair="key"), "a" * 12)
 
@@ -87,7 +85,6 @@ def test_priority_comes_before_turns(shop):
     assert run(shop, 4) == "aaab"
 
 
-@pytest.mark.everyday("postgres")
 def test_gated_jobs_without_fair_take_turns_as_one_tenant(shop):
     enqueue(shop.task("sync", fair="key"), "aaaa")
 
@@ -98,7 +95,6 @@ def test_gated_jobs_without_fair_take_turns_as_one_tenant(shop):
     assert tenants.index("a") < tenants.index("y"), tenants
 
 
-@pytest.mark.everyday("postgres")
 def test_a_tenant_whose_key_is_full_holds_up_no_other(shop):
     sync = shop.task("sync", fair="key", limit=Limit("web", running=1).by("key"))
     first, *_ = enqueue(sync, "aaa")
@@ -118,7 +114,6 @@ def test_a_delayed_job_takes_its_turn_when_it_is_due(shop):
     assert run(shop, 4) == "abaa"
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_job_that_is_given_back_keeps_its_turn_and_a_retry_takes_a_new_one(shop):
     first, *_ = enqueue(shop.task("sync", fair="key"), "aabbb")
     shop.catch_up()
@@ -142,7 +137,6 @@ def test_a_header_can_name_the_tenant(shop):
     assert run(shop, 5) == "axbyc"
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_members_of_a_flow_take_turns(shop):
     sync = shop.task("sync", fair="key")
 

@@ -13,7 +13,6 @@ def mill(app):
     return Mill(app)
 
 
-@pytest.mark.everyday
 def test_nested_fan_outs_end_with_the_last_child_although_their_queue_is_paused(mill):
     child = mill.part(1)
     inner = mill.returning([child.output], name="inner").prepare()
@@ -66,7 +65,6 @@ def test_a_private_fan_out_shows_neither_its_arguments_nor_its_result(mill):
     assert "hunter2" not in repr(job.info())
 
 
-@pytest.mark.everyday
 def test_the_progress_of_a_fan_out_counts_all_jobs_below_it(mill):
     parts = [mill.part(value) for value in range(3)]
     inner = mill.returning([part.ended for part in parts[:2]], name="inner").prepare()

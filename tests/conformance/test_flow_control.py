@@ -17,7 +17,7 @@ def mill(app):
 
 @pytest.mark.parametrize(
     "outcome",
-    [pytest.param(Cancelled(), marks=pytest.mark.everyday), Done(b"1"), Dead("failed", "Oops"), Released()],
+    [Cancelled(), Done(b"1"), Dead("failed", "Oops"), Released()],
     ids=lambda outcome: type(outcome).__name__,
 )
 def test_a_cancelled_job_ends_only_when_its_running_inputs_have_stopped(mill, outcome):
@@ -75,7 +75,6 @@ def test_a_replay_does_not_revive_a_cancelled_job(mill):
     assert mill.runs == [("number", 1)]
 
 
-@pytest.mark.everyday
 def test_a_replay_clears_the_expiry_of_all_jobs_that_wait_for_the_letter(mill):
     mill.broken = {1}
     letter, other = mill.number.prepare(1), mill.part(2)
@@ -94,7 +93,6 @@ def test_a_replay_clears_the_expiry_of_all_jobs_that_wait_for_the_letter(mill):
     assert mill.has("dead", unrelated).reason == "expired"
 
 
-@pytest.mark.everyday
 def test_the_broker_counts_pending_jobs_and_those_that_a_command_would_change(mill):
     mill.broken = {1}
     letter, shared = mill.number.prepare(1), mill.part(2)

@@ -8,8 +8,6 @@ from tests.conformance.asking import a_run
 from tests.conformance.flowing import Mill
 from tests.support.waiting import receive, receive_nothing, until
 
-pytestmark = pytest.mark.everyday("postgres")
-
 
 @pytest.fixture
 def mill(app):
@@ -90,7 +88,6 @@ def test_the_failure_of_a_private_member_shows_nothing_of_it(mill):
     assert "hunter2" not in repr(job.info())
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_purged_member_cancels_the_jobs_that_need_it(mill):
     mill.app.queue("other")
     member = mill.number.using(queue="other").prepare(1)
@@ -104,7 +101,6 @@ def test_a_purged_member_cancels_the_jobs_that_need_it(mill):
     assert mill.result(job) == ["cancelled", "cancelled"]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_large_arguments_and_results_pass_through_a_flow(mill):
     join = mill.app.task(name="join")(lambda *parts: "".join(parts))
 

@@ -38,7 +38,6 @@ def test_the_list_has_stalled_flows_first_and_finished_ones_last(mill):
         assert [flow.id for flow in asyncio.run(control.aflows(status="finished"))] == [finished.id]
 
 
-@pytest.mark.everyday
 def test_children_stand_between_their_parent_and_the_job_that_needs_it(mill, monkeypatch):
     monkeypatch.setattr(listing, "PAGE", 2)
     monkeypatch.setattr(flow_state, "MIN_HELD", 1)  # the next owner reads a snapshot

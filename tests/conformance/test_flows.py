@@ -18,7 +18,6 @@ def mill(app):
     return Mill(app)
 
 
-@pytest.mark.repeats
 def test_a_batch_calls_back_with_the_results(mill):
     job = mill.total.enqueue([mill.number.prepare(value).output for value in (1, 2, 3)])
 
@@ -26,7 +25,6 @@ def test_a_batch_calls_back_with_the_results(mill):
     assert mill.ran("total") == [[1, 2, 3]]
 
 
-@pytest.mark.repeats
 def test_a_job_that_two_others_need_runs_once(mill):
     shared = mill.number.prepare(4)
     job = mill.total.enqueue([mill.total.prepare([shared.output]).output, shared.output, shared.output])
@@ -65,7 +63,6 @@ def test_a_second_report_of_the_last_member_does_not_call_back_again(mill):
     assert mill.ran("total") == [[1], [5]]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_retry_is_not_an_end(mill):
     job = mill.finish.enqueue([mill.flaky.prepare(1).ended])
 
@@ -103,7 +100,6 @@ def test_an_enqueue_that_fails_stores_no_part_of_the_flow(mill):
     assert mill.runs == [("number", 7), ("total", [7])]
 
 
-@pytest.mark.repeats("postgres")
 def test_an_empty_batch_calls_back_at_once(mill):
     assert mill.result(mill.total.using(after=[]).enqueue([])) == 0
     assert mill.runs == [("total", [])]
@@ -149,7 +145,6 @@ def test_replaying_the_dead_letter_continues_the_flow(mill):
     assert (mill.ran("finish"), mill.ran("total")) == ([["done", "dead"]], [[1, 2], [3]])
 
 
-@pytest.mark.everyday
 def test_replaying_a_stalled_job_names_the_dead_letter(mill):
     mill.broken = {1}
     member = mill.number.prepare(1)
@@ -173,8 +168,6 @@ def test_dropping_the_dead_letter_cancels_the_stalled_jobs(mill):
     assert mill.ran("total") == []
 
 
-@pytest.mark.everyday("rabbitmq")
-@pytest.mark.repeats("postgres")
 def test_a_job_that_waits_for_any_end_runs_after_a_failure_in_a_nested_shape(mill):
     mill.broken = {2}
     inner = mill.total.prepare([mill.total.prepare([mill.number.prepare(2).output]).output])
@@ -196,7 +189,6 @@ def test_a_crash_that_no_task_sees_is_an_end(mill):
     assert "crashed" in mill.has("dead", needy).error
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_cancelling_the_last_job_cancels_the_flow(mill):
     members = [mill.number.prepare(value) for value in range(3)]
     middle = mill.total.prepare([member.output for member in members])
@@ -255,7 +247,6 @@ def test_a_member_does_not_carry_the_rest_of_its_flow(mill):
     assert len(mill.has("pending", call).body) < 300
 
 
-@pytest.mark.everyday("postgres")
 def test_a_flow_beyond_the_limits_is_refused_and_nothing_of_it_is_stored(mill, monkeypatch):
     monkeypatch.setattr("dibs.model.flows.MOST_JOBS", 2)
 
@@ -266,7 +257,6 @@ def test_a_flow_beyond_the_limits_is_refused_and_nothing_of_it_is_stored(mill, m
     assert mill.ran("number") == [7]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_results_keep_their_places_whatever_the_order_of_the_ends(mill):
     members = [mill.number.prepare(value) for value in range(3)]
     job = mill.total.enqueue([member.output for member in members])

@@ -37,7 +37,6 @@ def retry(delivery, delay):
     return RetryIn(delay, delivery.message.after_failure("failed"))
 
 
-@pytest.mark.everyday("postgres")
 def test_a_call_returns_the_waiting_job_which_keeps_its_own_arguments_headers_tags_and_id(shop):
     job = shop.unique.using(headers={"tenant": 1}, tags={"n": 1}).enqueue(7, "first")
     call = shop.unique.using(headers={"tenant": 2}, tags={"n": 2}, id="own", queue="other").enqueue(7, "second")
@@ -51,7 +50,6 @@ def test_a_call_returns_the_waiting_job_which_keeps_its_own_arguments_headers_ta
     shop.until(lambda: found(shop.app) == [job.id])
 
 
-@pytest.mark.everyday("postgres")
 def test_other_values_and_other_tasks_have_other_keys(shop):
     jobs = [shop.unique.enqueue(7), shop.unique.enqueue("7"), shop.skipping.enqueue(7), shop.limited.enqueue(7)]
     by_hand = shop.plain.using(key=7).enqueue(1)
@@ -61,7 +59,6 @@ def test_other_values_and_other_tasks_have_other_keys(shop):
     assert shop.start(*jobs, by_hand)
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_calls_during_a_run_add_one_run_afterwards_unless_they_skip(shop):
     running, skipping = shop.unique.enqueue(7), shop.skipping.enqueue(7)
     shop.start(running, skipping)
@@ -236,7 +233,6 @@ def test_waiting_jobs_are_counted_found_and_purged_as_ready(shop):
     assert shop.start(again).message.id != unique.id
 
 
-@pytest.mark.everyday("postgres")
 def test_a_job_expires_while_its_key_is_full_and_takes_no_more_calls(shop):
     deaths = []
     shop.app.on_dead(name="alert")(lambda dead: deaths.append((dead.id, dead.reason)))
@@ -256,7 +252,6 @@ def test_a_job_expires_while_its_key_is_full_and_takes_no_more_calls(shop):
     assert set(deaths) == {(job.id, "expired") for job in expired}
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_delay_a_pause_and_a_queue_without_a_worker_block_no_key(shop):
     shop.app.queue("unserved")
     shop.app.control.pause("other")
@@ -293,7 +288,6 @@ def test_a_merged_job_runs_in_any_queue_of_its_calls_that_has_a_worker(shop, que
     shop.has("unique")
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_pause_after_a_merge_does_not_hold_up_the_call_for_another_queue(shop):
     job = shop.unique.using(queue="other").enqueue(7)
     shop.has_merged(shop.unique.enqueue(7), job)
@@ -313,7 +307,6 @@ def test_a_merged_job_keeps_its_queue_on_a_worker_of_both(shop, queues):
     assert job.info().queue == queues[0]
 
 
-@pytest.mark.everyday
 def test_the_own_id_of_a_merged_call_leads_to_its_job(shop):
     app, job, call = shop.app, shop.unique.enqueue(7), shop.app.job("own")
     shop.unique.using(id="own").enqueue(7)
@@ -341,7 +334,6 @@ def test_priority_decides_and_then_age(shop):
         shop.end(jobs[index])
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_priority_and_age_decide_across_queues(app):
     runs = []
     app.queue("other")
@@ -379,7 +371,6 @@ def test_neither_gated_nor_plain_jobs_starve(shop):
     assert shop.app.broker.capabilities.pushes_deliveries or tasks == ["limited", "plain"] * 3
 
 
-@pytest.mark.everyday
 def test_a_job_with_two_keys_holds_neither_while_it_waits_and_says_why(shop):
     unique = shop.both.enqueue(7, "a")
     shop.start(unique)
@@ -400,7 +391,6 @@ def test_a_job_with_two_keys_holds_neither_while_it_waits_and_says_why(shop):
     assert shop.start(job)
 
 
-@pytest.mark.everyday("postgres")
 def test_a_number_set_by_hand_wins_over_the_newest_worker_which_wins_over_the_job(shop):
     gate, jobs = shop.app.broker.gate, [shop.limited.enqueue(7) for _ in range(6)]
     shop.start(jobs[0])
@@ -483,7 +473,6 @@ def test_namespaces_share_neither_keys_nor_numbers(shop, world):
         other.has("api", running=1, waiting=1)
 
 
-@pytest.mark.everyday
 @shared
 @pytest.mark.parametrize("is_source", [True, False])
 def test_move_carries_waiting_jobs_and_numbers_and_merges_nothing(shop, tmp_path, is_source):
@@ -509,7 +498,6 @@ def test_move_carries_waiting_jobs_and_numbers_and_merges_nothing(shop, tmp_path
         until(lambda: [each.due for each in target.app.jobs(status="delayed").jobs] == [due])
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
 @pytest.mark.usefixtures("patient_drain")
 def test_without_a_ledger_limits_work_and_unique_is_refused(world):

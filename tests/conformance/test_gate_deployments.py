@@ -52,7 +52,6 @@ def test_a_removed_limit_holds_no_job_back(shop, by_hand):
     assert shop.counts("api")[1] == 0
 
 
-@pytest.mark.everyday("postgres")
 def test_jobs_keep_their_unique_key_when_their_limit_is_removed(shop):
     for key in (1, 2):
         shop.both.enqueue(key, "same")
@@ -65,7 +64,6 @@ def test_jobs_keep_their_unique_key_when_their_limit_is_removed(shop):
 
 
 # On RabbitMQ, a requeued job with the higher number can start ahead of a job that still has the lower one.
-@pytest.mark.everyday("rabbitmq")
 @pytest.mark.parametrize(
     ("world", "name"),
     [
@@ -102,7 +100,6 @@ def test_jobs_follow_a_task_that_changes_its_part_in_a_declared_limit(shop, limi
     assert {(each.id, each.attempt) for each in running} == {(job.id, 1) for job in jobs}
 
 
-@pytest.mark.everyday
 def test_drain_frees_the_jobs_of_a_removed_rate(shop):
     deploy(shop, "limited", limit=Limit("daily", rate=1, per=86_400))
     shop.app.tasks["limited"].enqueue(0)

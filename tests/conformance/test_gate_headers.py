@@ -43,7 +43,6 @@ def keys_of(task, *args):
     return read_keys(task.prepare(*args).message.headers)
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_each_tenant_gets_its_own_job_however_it_enqueues(app, caplog):
     sync = add_sync(app)
     prepared = pickle.loads(pickle.dumps(sync.prepare(7)))

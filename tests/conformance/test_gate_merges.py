@@ -26,7 +26,6 @@ def warnings_in(caplog):
     ]
 
 
-@pytest.mark.everyday("postgres")
 def test_calls_use_up_no_attempts_of_a_job_that_asked_for_a_delay(app):
     attempts = []
 
@@ -82,7 +81,6 @@ def test_other_calls_still_skip_a_running_follow_up(shop):
     assert shop.counts("skipping") == (2, 0, 0)
 
 
-@pytest.mark.everyday
 def test_a_follow_up_is_not_merged_into_its_job_that_waits_again(shop):
     job = shop.unique.enqueue(7)
     delivery = shop.start(job)
@@ -103,8 +101,6 @@ def enqueue_from(delivery, task, key):
         RUNNING.reset(token)
 
 
-@pytest.mark.everyday("rabbitmq")
-@pytest.mark.repeats("postgres")
 def test_a_dropped_header_is_logged_once_without_its_value(shop, caplog):
     job = shop.unique.using(headers={"tenant": "acme", "same": 1, "user": "ann"}).enqueue(7)
 
@@ -118,7 +114,6 @@ def test_a_dropped_header_is_logged_once_without_its_value(shop, caplog):
     assert not any(value in caplog.text for value in ("acme", "globex", "initech"))
 
 
-@pytest.mark.repeats
 def test_a_call_that_skips_a_running_job_logs_its_dropped_header(shop, caplog):
     job = shop.skipping.enqueue(7)
     shop.start(job)
@@ -128,7 +123,6 @@ def test_a_call_that_skips_a_running_job_logs_its_dropped_header(shop, caplog):
     assert len(warnings_in(caplog)) == 1
 
 
-@pytest.mark.repeats("postgres")
 def test_tracing_headers_and_options_cause_no_warning(shop, caplog):
     job = shop.unique.using(headers={"traceparent": "1", "baggage": "a", "tenant": None}).enqueue(7)
     headers = {"traceparent": "2", "sentry-trace": "3", "X-B3-TraceId": "4"}

@@ -10,7 +10,7 @@ import pytest
 from dibs import Dead, Done, Released, RetryIn
 from tests.conformance.gated import Shop
 
-pytestmark = [pytest.mark.long, pytest.mark.rules]
+pytestmark = pytest.mark.rules
 
 QUEUES = ("default", "other")
 

@@ -45,7 +45,7 @@ def run_all(shop, count):
     return started
 
 
-@pytest.mark.parametrize("how", [pytest.param("snooze", marks=pytest.mark.everyday), "handover", "replay"])
+@pytest.mark.parametrize("how", ["snooze", "handover", "replay"])
 @pytest.mark.parametrize("duplicate", ["older", "newer", "of new code"])
 def test_a_new_key_that_skips_merges_the_duplicate_into_the_half_done_job(shop, how, duplicate):
     task = shop.produce(limit=ONE)

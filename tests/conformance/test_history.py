@@ -45,7 +45,6 @@ def test_an_interrupted_run_is_recorded_and_is_not_a_failure(world):
     assert broker.ledger.failures(limit=10) == []
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_delivery_that_is_started_twice_has_two_runs(world):
     broker = world.open()
     consumer, (delivery,) = take(broker, job("a", task="t"))

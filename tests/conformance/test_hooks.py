@@ -73,7 +73,6 @@ def test_headers_stay_with_a_job_however_it_is_enqueued(shop):
     assert [run.headers for run in others] == [HEADERS] * 5
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_headers_tags_and_retries_survive_retries_and_a_replay(shop):
     failing = shop.work.using(retries=1).enqueue(end="fail")
     shop.drain(runs=2, deaths=1)
@@ -108,7 +107,6 @@ def test_headers_wait_with_a_paused_job_and_cancel_and_purge_call_no_hook(shop):
     assert (shop.runs[0].tags, shop.runs[0].headers) == ({"order": "3"}, HEADERS)
 
 
-@pytest.mark.everyday("postgres")
 def test_every_cause_of_death_enqueues_the_handler_once(shop):
     fields = {
         "failed": {"task": "work", "body": b'{"args": [1, "fail"]}'},
@@ -129,7 +127,6 @@ def test_every_cause_of_death_enqueues_the_handler_once(shop):
     assert {dead.id for dead, _ in shop.deaths if dead.error_class} == {"failed", "buried"}
 
 
-@pytest.mark.repeats
 def test_a_job_without_its_tags_gets_them_and_loses_no_attempt(shop):
     invalid = {"dibs-timeout": "soon", "dibs-retries": -1}
     shop.app.broker.send([job("default", b'{"args": [9]}', task="work", headers=invalid)])
@@ -166,7 +163,6 @@ def test_follow_ups_are_stored_with_the_death_and_not_with_a_refused_one(shop):
     assert [(each.message.id, each.message.body) for each in received] == [(each.id, each.body) for each in stored]
 
 
-@pytest.mark.long
 def test_headers_are_stored_by_enqueue_in_and_carried_by_a_move(shared_world, tmp_path):
     namespace, file = f"t{new_id()[-12:]}", tmp_path / "source.db"
     source, target = Shop(f"sqlite:///{file}", namespace), Shop(shared_world.url, namespace)

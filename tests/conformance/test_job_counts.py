@@ -3,8 +3,6 @@
 from collections import Counter
 from contextlib import closing
 
-import pytest
-
 from dibs.brokers.tables.ledger import job_counts
 from dibs.ledger.job_info import STATUSES
 from dibs.operations.search import select_jobs
@@ -16,7 +14,6 @@ def counted(app, **filters):
     return app.broker.ledger.count(select_jobs(filters))
 
 
-@pytest.mark.everyday
 def test_each_count_is_the_length_of_its_list(app):
     with closing(Shop(app)) as shop:
         retried = fill(shop)

@@ -238,7 +238,6 @@ def test_a_job_that_is_not_to_be_kept_is_forgotten_when_it_is_done(world: World)
 # Progress, log and workers
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_running_job_tells_its_progress_and_its_log(world: World) -> None:
     broker = world.open()
     consumer, (delivery,) = take(broker, job("a"))
@@ -260,7 +259,6 @@ def test_a_running_job_tells_its_progress_and_its_log(world: World) -> None:
     assert (found.progress, found.log) == (Progress(2, 4), ["begun", "half", "over"])
 
 
-@pytest.mark.everyday("postgres")
 def test_a_note_on_what_is_held_no_more_harms_nobody(world: World) -> None:
     broker = world.open()
     consumer, (delivery,) = take(broker, job("a", keep=0.0))
@@ -405,7 +403,6 @@ def test_each_namespace_lists_its_own_jobs(world: World) -> None:
 # Waiting for the end
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_whoever_waits_is_told_how_the_job_ended_by_another_ones_settle(world: World) -> None:
     waiting, working = world.open(), world.open()
     messages = [job("a") for _ in range(3)]
@@ -456,7 +453,6 @@ def test_who_asks_after_the_end_is_told_at_once(world: World, is_ours: bool) -> 
     assert (second.status, second.reason, second.error) == ("dead", "buried", "no")
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_who_waits_for_an_unknown_job_is_told_that(world: World) -> None:
     assert world.open().ledger.watch(new_id(), is_ours=False).result(TIMEOUT) is None
 
@@ -563,7 +559,6 @@ def test_endings_are_those_of_the_jobs_that_are_over(world: World) -> None:
 # What starts anew, and what is forgotten
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_replayed_job_starts_anew(world: World) -> None:
     broker = world.open()
     consumer, (delivery,) = take(broker, job("a", task="t"))
@@ -603,7 +598,6 @@ def test_what_is_purged_is_forgotten(world: World) -> None:
     assert listed(broker) == []
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_dead_letter_that_is_dropped_is_forgotten(world: World) -> None:
     broker = world.open()
     job_id = settled(broker, job("a"), Dead("failed", "boom", run=a_run()))

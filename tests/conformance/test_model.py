@@ -18,7 +18,7 @@ from tests.conformance.machine import Machine
 from tests.support import grouping
 from tests.support.worlds import World
 
-pytestmark = [pytest.mark.long, pytest.mark.rules]
+pytestmark = pytest.mark.rules
 
 #: How many examples each broker gets; those of RabbitMQ take seconds.
 _EXAMPLES = {"memory": 100, "sqlite": 40}

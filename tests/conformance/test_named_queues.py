@@ -1,10 +1,6 @@
 """A worker counts its own queues, however many others there are."""
 
-import pytest
-
 from tests.support.waiting import job, until
-
-pytestmark = pytest.mark.everyday("postgres")
 
 
 def test_only_the_named_queues_are_counted(world):

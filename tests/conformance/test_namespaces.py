@@ -51,7 +51,6 @@ def test_a_namespace_leaves_the_dead_letters_of_a_longer_one_alone(open_app):
     assert [letter.id for letter in inner.control.dead()] == [theirs.id]
 
 
-@pytest.mark.everyday
 @on_databases
 def test_an_app_without_a_namespace_reads_nothing_of_a_namespace(open_app):
     shop, billing = open_app("", "default"), open_app("billing", "default", unique="order")

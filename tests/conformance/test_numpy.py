@@ -14,7 +14,6 @@ SENT = {"spam": np.True_, np.str_("score"): np.float32(0.75), "more": [np.uint8(
 PLAIN = {"spam": True, "score": 0.75, "more": [7, 2.0, "a"]}
 
 
-@pytest.mark.everyday("postgres")
 def test_arguments_headers_tags_options_and_the_result_may_be_numpy_scalars(app):
     seen = []
 
@@ -37,7 +36,6 @@ def test_arguments_headers_tags_options_and_the_result_may_be_numpy_scalars(app)
     assert repr(job.result(30)) == repr(PLAIN)
 
 
-@pytest.mark.everyday("postgres")
 def test_a_plain_message_may_have_numpy_scalars(app):
     seen = []
     app.consumer("scores")(seen.append)
@@ -58,7 +56,6 @@ def test_a_schedule_stores_numpy_scalars(app):
     assert app.schedules.get("hourly").body == b'{"args":[1],"kwargs":{}}'
 
 
-@pytest.mark.repeats
 def test_a_numpy_value_without_a_json_form_is_named(app):
     work = app.task(name="work")(lambda value: None)
 

@@ -39,7 +39,6 @@ def ids(*jobs):
     return [job.id for job in jobs]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_key_runs_one_job_at_a_time_and_holds_up_no_other_key(shop, book):
     first, *rest = shop.app.enqueue_many(book.prepare(7) for _ in range(12))
 
@@ -69,7 +68,6 @@ def test_a_retry_keeps_its_place(shop, book, delay):
     assert run(shop, 3) == ids(first, *rest)
 
 
-@pytest.mark.everyday("postgres")
 def test_a_job_behind_a_pending_retry_is_ready_and_says_why_it_waits(shop, book):
     first, second = book.enqueue(7), book.enqueue(7)
     shop.start(first)
@@ -144,7 +142,6 @@ def test_a_job_that_is_given_back_keeps_its_place(shop, book):
     assert run(shop, 2) == ids(*jobs)
 
 
-@pytest.mark.everyday("postgres")
 @shared
 def test_a_job_keeps_its_place_when_its_worker_is_killed(shop, book, world):
     first = book.using(queue="other").enqueue(7)
@@ -176,7 +173,6 @@ def test_tasks_and_queues_share_an_order_also_while_a_queue_is_paused(shop, book
     assert shop.start(second)
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_purge_opens_the_key_for_the_jobs_that_remain(shop, book):
     shop.app.enqueue_many(book.using(queue="other").prepare(7) for _ in range(3))
     kept = book.enqueue(7)
@@ -197,7 +193,6 @@ def test_an_expired_job_makes_way_for_the_next(shop, book):
     assert expired.info().reason == "expired"
 
 
-@pytest.mark.everyday("postgres")
 def test_the_order_holds_with_a_rate_a_pause_and_fair_turns(shop):
     book = shop.task("book", limit=Limit("books", ordered=True, rate=50, per=1), fair="key")
     jobs = [book.enqueue(tenant) for tenant in "aaab"]

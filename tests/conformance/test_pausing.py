@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from dibs.brokers.contract import Broker, Consumer
 from dibs.outcome import Done
 from tests.conformance.asking import status
@@ -114,7 +112,6 @@ def test_a_pause_outlives_a_restart(world: World) -> None:
     assert len(receive(consumer, 1)) == 1
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_queue_that_does_not_exist_yet_can_be_paused(world: World) -> None:
     broker = world.open()
 

@@ -13,8 +13,6 @@ from dibs.tools.doctor import backlog
 from dibs.tools.doctor.snapshot import gather
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday("postgres")
-
 
 def work(value: object = None):
     if value == "fail":
@@ -117,7 +115,6 @@ def test_a_sandbox_runs_flows_delays_and_schedules_in_members(local):
         assert [job.status for job in local.jobs(queue="export.3").jobs] == ["done"]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_producer_remembers_a_bounded_number_of_members(shared_world, monkeypatch):
     remembering = {"sqlite": "sqlite.group_commit", "postgres": "postgres.producer", "rabbitmq": "rabbitmq.broker"}
     for module in (remembering[shared_world.name], "rabbitmq.queues.topology"):

@@ -83,7 +83,6 @@ def test_a_new_job_overtakes_the_backlog_of_a_later_queue(world, app, tasks):
         assert_high_first(world, run(consumer, 38))
 
 
-@pytest.mark.everyday
 def test_blocked_delayed_and_paused_jobs_do_not_stop_a_later_queue(app, tasks):
     fill(app, tasks["single"], "high", 2)
     tasks["plain"].using(delay=3600).enqueue()

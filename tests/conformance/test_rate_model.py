@@ -15,7 +15,7 @@ from dibs.model.message import now_ms
 from tests.conformance.gated import Shop
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.rules]
+pytestmark = pytest.mark.rules
 
 HOUR, BURST = 3600, 4
 #: The burst of the limit whose jobs cost their call's number.

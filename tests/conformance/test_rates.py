@@ -33,7 +33,6 @@ def start_times(shop, count, since):
     return times
 
 
-@pytest.mark.everyday
 def test_a_job_that_is_released_before_its_run_keeps_its_start(shop):
     call = shop.task("call", limit=HOURLY)
     first, _ = shop.app.enqueue_many(call.prepare(key) for key in range(2))
@@ -74,7 +73,6 @@ def test_a_rate_holds_over_all_workers_and_a_waiting_job_takes_no_slot(shop):
     shop.has("web", running=1, waiting=39)
 
 
-@pytest.mark.everyday("postgres")
 def test_a_job_that_waits_for_a_rate_is_ready_and_says_why(shop):
     call = shop.task("call", limit=HOURLY.by("key"))
     first, second = call.enqueue(7), call.enqueue(7)
@@ -163,7 +161,6 @@ def test_a_job_that_waits_for_another_key_uses_none_of_the_rate(shop):
     assert third.status() == "ready"
 
 
-@pytest.mark.everyday("postgres")
 def test_priority_decides_which_job_gets_the_next_start(shop):
     call = shop.task("call", limit=Limit("web", rate=50, per=1))
 
@@ -173,7 +170,6 @@ def test_priority_decides_which_job_gets_the_next_start(shop):
     assert [shop.start_next().id for _ in jobs] == [jobs[index].id for index in (2, 0, 3, 1)]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_job_expires_while_it_waits_for_a_rate(shop):
     call = shop.task("call", limit=HOURLY)
     shop.start(call.enqueue(1))
@@ -183,7 +179,6 @@ def test_a_job_expires_while_it_waits_for_a_rate(shop):
     assert shop.start(job).message.expires <= now_ms()
 
 
-@pytest.mark.everyday("postgres")
 @pytest.mark.parametrize("terms", [{"running": 4}, {"rate": 100, "per": 1}], ids=["running", "rate"])
 def test_a_pause_closes_one_key_for_all_workers(shop, terms):
     call = shop.task("call", limit=Limit("web", **terms).by("key"))
@@ -198,7 +193,6 @@ def test_a_pause_closes_one_key_for_all_workers(shop, terms):
     assert shop.starts_nothing(other)
 
 
-@pytest.mark.everyday
 def test_a_pause_ends_by_itself_and_costs_only_the_refused_job_an_attempt(shop):
     call = shop.task("call", limit=Limit("web", running=1, rate=25, per=1, burst=2))
     refused, *others = (call.enqueue(key) for key in range(4))
@@ -216,7 +210,6 @@ def test_a_pause_ends_by_itself_and_costs_only_the_refused_job_an_attempt(shop):
     assert all(time >= 200 + 40 * max(0, number - 1) for number, time in enumerate(times)), times
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_shorter_pause_does_not_end_a_longer_one(shop):
     call = shop.task("call", limit=Limit("web", running=2))
     long, short = call.enqueue(1), call.enqueue(2)
@@ -242,7 +235,6 @@ def test_the_last_attempt_pauses_its_key_too(shop):
     shop.until(lambda: shop.app.broker.gate.blockers(waiting.id))
 
 
-@pytest.mark.everyday("postgres")
 def test_a_rate_applies_to_members_of_a_flow_once_their_inputs_have_ended(shop):
     call, source = shop.task("call", limit=HOURLY), shop.plain.prepare(1)
     shop.plain.enqueue([call.prepare(source.output).output for _ in range(2)])
@@ -263,7 +255,6 @@ def pause(shop, call, *keys):
     shop.until(lambda: [each.paused_keys for each in shop.find("web")] == [len(keys)])
 
 
-@pytest.mark.everyday
 def test_resume_ends_the_pause_of_one_key_or_of_all(shop):
     call, gate = shop.task("call", limit=Limit("web", running=1).by("key")), shop.app.broker.gate
     pause(shop, call, 7, 8, 9)

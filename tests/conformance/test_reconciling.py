@@ -22,7 +22,6 @@ def shop(app, monkeypatch):
         yield made
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("options", [{}, {"limit": WIDE}, {"limit": SLOW.by("key")}, {"fair": "key"}])
 def test_a_removed_rate_frees_its_jobs_as_they_are(shop, options):
     jobs = block(shop, range(3), priority=7)
@@ -68,7 +67,6 @@ def test_a_removed_order_frees_its_jobs_and_those_of_other_tasks(shop):
     shop.start(*jobs)
 
 
-@pytest.mark.everyday("postgres")
 def test_duplicates_of_a_new_unique_key_merge_and_every_id_leads_to_the_result(shop):
     task = shop.produce(unique=True)
     first, second = task.enqueue(7, "a"), task.enqueue(7, "b")

@@ -53,7 +53,6 @@ def enqueue_entry(*workers):
     return [job.id for worker in workers for batch in worker.batches for job in batch]
 
 
-@pytest.mark.everyday
 def test_each_queue_follows_its_own_worker_also_if_that_starts_later(shop):
     first, second, unserved = enqueue(shop, *"abc", limit=OLD)
 

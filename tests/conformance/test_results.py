@@ -86,7 +86,6 @@ def test_a_failure_comes_back_as_it_was_raised(app: Dibs) -> None:
     assert "in work" in caught.value.traceback
 
 
-@pytest.mark.long
 def test_many_coroutines_wait_at_once_and_each_has_its_own(app: Dibs) -> None:
     square = app.task(name="square")(lambda number: number * number)
 
@@ -109,7 +108,6 @@ def test_a_cancelled_job_says_so(app: Dibs) -> None:
         job.result(timeout=60)
 
 
-@pytest.mark.everyday("postgres")
 def test_what_is_not_over_in_time_is_pending(app: Dibs) -> None:
     job = app.task(name="work")(lambda: 7).enqueue()
 
@@ -118,7 +116,6 @@ def test_what_is_not_over_in_time_is_pending(app: Dibs) -> None:
             job.result(timeout)
 
 
-@pytest.mark.everyday("postgres")
 def test_nobody_knows_what_was_never_handed_over(app: Dibs) -> None:
     app.task(name="work")(lambda: 7).enqueue()
 
@@ -128,7 +125,6 @@ def test_nobody_knows_what_was_never_handed_over(app: Dibs) -> None:
         app.job(new_id()).result(timeout=0)
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_forked_child_waits_for_what_its_parent_handed_over(app: Dibs) -> None:
     job: Job[int] = app.task(name="work")(lambda: 7).enqueue()
     app.drain()

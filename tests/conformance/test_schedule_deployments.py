@@ -29,8 +29,6 @@ def warnings(caplog):
     return [each.getMessage() for each in caplog.records if each.levelname == "WARNING" and "schedule=" in each.msg]
 
 
-@pytest.mark.everyday("rabbitmq")
-@pytest.mark.repeats("postgres")
 def test_a_tick_has_the_tasks_present_options_except_those_of_its_call(stage):
     old = stage.app(priority=1, keep=60, expires=3600)
     new = stage.app(queue="reports", priority=8, keep=120, expires=600, private=True)
@@ -54,7 +52,6 @@ def test_a_tick_has_the_tasks_present_options_except_those_of_its_call(stage):
     ]
 
 
-@pytest.mark.everyday("postgres")
 def test_a_run_by_hand_and_the_listing_follow_the_app_without_a_worker(stage):
     old, new = stage.app(), stage.app(queue="reports", private=True)
     old.schedules.put("note", MINUTELY, old.note.prepare("secret"))
@@ -65,7 +62,6 @@ def test_a_run_by_hand_and_the_listing_follow_the_app_without_a_worker(stage):
     assert stage.drain(new, 1) == [job.id]
 
 
-@pytest.mark.everyday("postgres")
 def test_a_tick_gets_the_present_tags_and_keys_and_keeps_those_of_its_call(stage):
     old, new = stage.app(limit=Limit("old", running=1)), stage.app(tags="text", unique="text")
     old.schedules.put("note", MINUTELY, old.note.using(tags={"tenant": 7}).prepare("hello"))
@@ -77,7 +73,6 @@ def test_a_tick_gets_the_present_tags_and_keys_and_keeps_those_of_its_call(stage
     assert stage.runs[0].tags == {"tenant": "7", "text": "hello"}
 
 
-@pytest.mark.everyday("postgres")
 def test_a_tick_waits_for_a_limit_that_its_task_has_gained(stage):
     old, new = stage.app(), stage.app(limit=Limit("api", running=1).by(Header("tenant")), tags=Header("tenant"))
     old.schedules.put("note", MINUTELY, old.note.using(headers={"tenant": 7}).prepare())
@@ -91,7 +86,6 @@ def test_a_tick_waits_for_a_limit_that_its_task_has_gained(stage):
     assert [(limit.name, limit.tasks, limit.late_tasks) for limit in reports[0].limits] == [("api", ["note"], [])]
 
 
-@pytest.mark.repeats("rabbitmq")
 def test_a_job_in_a_queue_that_a_deployment_left_behind_holds_no_tick_back(stage, caplog):
     old, new = stage.app(schedule=MINUTELY), stage.app(schedule=MINUTELY, queue="reports")
     old.schedules.put("stored", MINUTELY, old.note.prepare())
@@ -105,7 +99,6 @@ def test_a_job_in_a_queue_that_a_deployment_left_behind_holds_no_tick_back(stage
     assert sorted(stage.drain(old, 2)) == [FIRST, FIRST.replace("note", "stored")]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_job_that_still_runs_in_the_old_queue_makes_the_tick_skip(stage):
     old, new = stage.app(schedule=MINUTELY), stage.app(schedule=MINUTELY, queue="reports")
     stage.tick(old)
@@ -122,7 +115,6 @@ def test_a_job_that_still_runs_in_the_old_queue_makes_the_tick_skip(stage):
     assert [tick.status for tick in stored(new)["note"].ticks] == ["waiting", "skipped"]
 
 
-@pytest.mark.everyday("postgres")
 def test_a_renamed_task_is_reported_and_its_old_job_holds_no_tick_back(stage, caplog):
     old, new = stage.app(), stage.app()
     old.schedules.put("note", MINUTELY, old.task(name="former")(lambda: None).prepare())
@@ -152,7 +144,6 @@ def test_an_unserved_queue_is_reported_once_and_gets_only_one_job(stage, caplog)
     until(lambda: app.schedules.get("note").status == "active")
 
 
-@pytest.mark.repeats
 def test_a_job_that_does_not_end_is_reported_once_after_five_skipped_ticks(stage, caplog):
     app = stage.app(schedule=MINUTELY)
     stage.start(app)
@@ -171,7 +162,7 @@ def test_a_job_that_does_not_end_is_reported_once_after_five_skipped_ticks(stage
     until(lambda: app.schedules.get("note").error is None)
 
 
-@pytest.mark.parametrize("is_private", [False, pytest.param(True, marks=pytest.mark.everyday)])
+@pytest.mark.parametrize("is_private", [False, True])
 def test_a_job_is_reported_only_after_five_ticks_without_a_new_checkpoint(stage, caplog, is_private):
     app = stage.app()
     app.task(name="long", schedule=MINUTELY, private=is_private)(long_import)
@@ -213,7 +204,6 @@ def test_the_doctor_names_the_job_that_made_an_hourly_schedule_skip_once(stage):
     assert "job note@2030-01-07T01:00:00Z has not ended" in finding.why
 
 
-@pytest.mark.everyday
 def test_ticks_that_keep_merging_into_another_job_are_reported(stage, caplog):
     app = stage.app(schedule=Every(hours=1), unique=True)
     app.control.pause("default")
@@ -229,7 +219,6 @@ def test_ticks_that_keep_merging_into_another_job_are_reported(stage, caplog):
     until(lambda: len(warnings(caplog)) == 1)
 
 
-@pytest.mark.everyday("postgres")
 def test_a_declared_schedule_whose_queue_has_no_worker_is_stored_asleep_and_logged_once(stage, caplog):
     old, new = stage.app(schedule=MINUTELY), stage.app(schedule=MINUTELY, queue="reports")
     new.queue("default")
@@ -270,7 +259,6 @@ def test_sleep_missed_ticks_and_an_unknown_zone_are_logged_once(stage, caplog):
     assert ("Mars/Olympus" in unknown, "sleeps" in asleep, "missed ticks" in missed) == (True, True, True)
 
 
-@pytest.mark.everyday
 def test_a_removed_task_is_reported_before_its_next_tick_until_a_worker_has_it(stage):
     old, new = stage.app(), stage.app()
     old.schedules.put("note", MINUTELY, old.task(name="former")(lambda: None).prepare())
@@ -297,7 +285,6 @@ def test_a_task_that_moved_to_another_workers_queue_is_not_reported_as_removed(s
     assert other.schedules.get("note").error is None
 
 
-@pytest.mark.repeats
 def test_a_schedule_that_is_silent_after_the_clock_was_set_back_says_so(stage):
     app = stage.app()
     app.schedules.put("note", MINUTELY, app.note.prepare())

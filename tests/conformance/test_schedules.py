@@ -32,7 +32,6 @@ def test_each_tick_becomes_one_job_however_many_workers_run(stage):
     assert app.schedules.get("note").last_success_at == stage.now
 
 
-@pytest.mark.everyday("postgres")
 def test_two_weeks_of_missed_ticks_do_not_all_run(stage):
     app = stage.app()
     for catch_up in ("none", "last", "all"):
@@ -48,7 +47,6 @@ def test_two_weeks_of_missed_ticks_do_not_all_run(stage):
     assert app.control.dead() == []
 
 
-@pytest.mark.everyday("postgres")
 def test_a_tick_during_a_deployment_runs_and_a_pause_survives_it(stage):
     def deploy():
         app = stage.app(schedule=Cron("1 0 * * *"))
@@ -67,7 +65,6 @@ def test_a_tick_during_a_deployment_runs_and_a_pause_survives_it(stage):
     assert new.schedules.get("paused").next_at == START + dt.timedelta(minutes=5, seconds=30)
 
 
-@pytest.mark.repeats
 def test_a_deployment_that_changes_a_rule_keeps_the_overdue_tick_of_the_old_rule(stage):
     old, new = stage.app(schedule=Cron("1 0 * * *")), stage.app(schedule=Every(minutes=2))
     stage.tick(old)
@@ -79,7 +76,6 @@ def test_a_deployment_that_changes_a_rule_keeps_the_overdue_tick_of_the_old_rule
     assert new.schedules.get("note").next_at == START + dt.timedelta(minutes=5, seconds=30)
 
 
-@pytest.mark.repeats("rabbitmq")
 def test_a_slow_job_does_not_pile_up(stage):
     app = stage.app(schedule=MINUTELY)
     stage.start(app)
@@ -96,7 +92,6 @@ def test_a_slow_job_does_not_pile_up(stage):
     assert history(app) == ["00:01 done", "00:02 skipped", "00:03 waiting"]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_job_that_waits_for_its_retry_makes_ticks_skip(stage):
     app = stage.app()
 
@@ -114,7 +109,6 @@ def test_a_job_that_waits_for_its_retry_makes_ticks_skip(stage):
     until(lambda: "no paper" in (app.schedules.get("late").error or ""))
 
 
-@pytest.mark.everyday("postgres")
 def test_a_deployment_changes_one_rule_and_removes_another(stage):
     old, new = stage.app(schedule=Every(hours=1)), stage.app(schedule=Every(minutes=10))
     old.schedules.declare("removed", MINUTELY, old.note.prepare())
@@ -148,7 +142,6 @@ def test_a_schedule_sleeps_without_a_worker_and_ends_without_its_code(stage):
     assert (list(without.schedules), without.drain()) == ([], [])
 
 
-@pytest.mark.everyday("postgres")
 def test_a_running_worker_without_schedules_runs_one_that_is_added(stage):
     worker, web = stage.app(tags="text"), stage.app(tags="text")
     web.on_enqueue(lambda headers: headers.update(tenant=7, none=None, nested={"list": [1.5, True]}))
@@ -169,7 +162,6 @@ def test_a_running_worker_without_schedules_runs_one_that_is_added(stage):
     until(lambda: web.job(job_id).info().expires_at == stage.now + dt.timedelta(seconds=555))
 
 
-@pytest.mark.everyday("postgres")
 def test_put_keeps_the_pause_the_ticks_and_for_the_same_rule_the_next_time(stage):
     app = stage.app()
     app.schedules.put("note", MINUTELY, app.note.prepare("a"))
@@ -192,7 +184,6 @@ def test_put_keeps_the_pause_the_ticks_and_for_the_same_rule_the_next_time(stage
     assert stage.drain(app, 1) == ["note@2030-01-07T00:01:00Z"]
 
 
-@pytest.mark.everyday("postgres")
 def test_drain_starts_no_tick_and_run_needs_no_worker(stage):
     app = stage.app(schedule=MINUTELY)
 
@@ -206,7 +197,6 @@ def test_drain_starts_no_tick_and_run_needs_no_worker(stage):
     assert [tick.is_manual for tick in app.schedules.get("note").ticks] == [False, True]
 
 
-@pytest.mark.everyday
 def test_the_broker_refuses_unknown_names_declared_names_and_too_many(stage, monkeypatch):
     monkeypatch.setattr("dibs.schedules.changes.MAX_SCHEDULES", 2)
     web = stage.app()
@@ -229,7 +219,6 @@ def test_the_broker_refuses_unknown_names_declared_names_and_too_many(stage, mon
     assert [(each.name, each.is_declared) for each in schedules] == [("note", True), ("second", False)]
 
 
-@pytest.mark.everyday("postgres")
 def test_a_schedule_whose_task_is_gone_or_changed_is_failing_and_stops_no_other(stage):
     old, new = stage.app(), stage.app()
     new.unknown_task_limit = 0
@@ -248,7 +237,6 @@ def test_a_schedule_whose_task_is_gone_or_changed_is_failing_and_stops_no_other(
     assert history(old, "gone") == ["00:01 dead", "00:02 waiting"]
 
 
-@pytest.mark.everyday("postgres")
 def test_a_clock_that_jumps_either_way_repeats_no_tick_and_silences_no_schedule(stage):
     app = stage.app(schedule=Every(minutes=1, overlap=True))
     stage.start(app)
@@ -279,7 +267,6 @@ def test_two_namespaces_have_their_own_schedules_of_one_name(stage):
     assert not second.schedules.get("note").is_paused
 
 
-@pytest.mark.everyday("postgres")
 def test_a_purged_job_does_not_block_its_schedule(stage):
     stage.search_quickly()
     app = stage.app(schedule=MINUTELY)
@@ -310,7 +297,6 @@ def test_a_paused_queue_keeps_one_job_and_a_cancel_ends_only_that_tick(stage):
     assert stage.runs == []
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_an_expired_tick_is_a_dead_letter_and_keeps_its_time_in_a_replay(stage):
     app = stage.app(schedule=Every(hours=1), expires=10)
     stage.tick(app)
@@ -330,7 +316,6 @@ def test_an_expired_tick_is_a_dead_letter_and_keeps_its_time_in_a_replay(stage):
     until(lambda: history(app) == ["01:00 done"] and app.schedules.get("note").error is None)
 
 
-@pytest.mark.everyday("postgres")
 @on("sqlite", "postgres", "rabbitmq")
 def test_a_move_carries_schedules_pauses_and_last_ticks_there_and_back(stage, tmp_path):
 

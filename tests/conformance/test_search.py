@@ -13,8 +13,6 @@ from dibs.model.selection import exact_pattern
 from tests.conformance.asking import drain_until, found, paged, snapshot
 from tests.support.waiting import receive, until
 
-pytestmark = pytest.mark.everyday("postgres")
-
 
 @pytest.fixture
 def mail(app):
@@ -72,7 +70,6 @@ def test_filters_combine_and_a_record_has_aware_times_and_the_class_of_its_error
     assert (info.due_at, info.expires_at, good.info().error_class) == (None, None, None)
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_running_jobs_are_found_by_tag_and_in_pages(app, mail):
     a, b, c = enqueued(app, [mail.prepare(1), mail.prepare(2), mail.prepare(1)])
     with closing(app.broker.consume(["default"], limit=3)) as consumer:

@@ -11,8 +11,6 @@ from dibs.model.message import Message
 from tests.support.waiting import job, receive, receive_exactly
 from tests.support.worlds import World
 
-pytestmark = pytest.mark.everyday("postgres")
-
 
 def test_what_is_sent_is_received_as_it_was(world: World) -> None:
     broker = world.open()
@@ -77,7 +75,6 @@ def test_one_batch_may_go_to_several_queues(world: World) -> None:
         assert delivery.message.queue == queue
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_an_empty_batch_is_nothing(world: World) -> None:
     world.open().send([])
 

@@ -116,7 +116,6 @@ def test_a_job_that_lost_no_consumer_has_no_returns_and_is_not_lost(world: World
     assert consumer.lost() == ()
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_retry_with_a_delay_waits_for_it(world: World) -> None:
     broker = world.open()
     broker.send([job("a")])
@@ -172,7 +171,6 @@ def test_settling_in_any_order_settles_each(world: World) -> None:
     assert left.message.id == kept.message.id
 
 
-@pytest.mark.everyday("postgres")
 def test_a_second_settle_is_refused_and_harms_nobody(world: World) -> None:
     broker = world.open()
     broker.send([job("a"), job("a")])
@@ -272,7 +270,6 @@ def test_a_consumer_is_woken_by_what_another_sends(world: World) -> None:
     assert len(receive(consumer, 1)) == 1
 
 
-@pytest.mark.everyday("postgres")
 def test_a_consumer_gets_only_its_queues(world: World) -> None:
     broker = world.open()
     broker.send([job("a", b"a"), job("b", b"b"), job("c", b"c")])

@@ -36,7 +36,6 @@ def meet_both(shop, first, second):
     return job, other
 
 
-@pytest.mark.everyday
 def test_a_job_starts_when_all_its_limits_have_room_and_holds_none_until_then(shop):
     job, holder = meet_both(shop, EACH, ALL)
     shop.start(passing := shop.app.tasks["first"].enqueue(7))
@@ -160,7 +159,6 @@ def test_a_debounced_job_gets_the_keys_of_its_last_call(shop):
     assert shop.start(job).message.json()["args"] == ["free"]
 
 
-@pytest.mark.long
 def test_a_large_batch_starts_within_its_limits(shop):
     call = shop.task("call", limit=(Limit("wide", running=9), EACH))
 

@@ -13,8 +13,6 @@ from tests.conformance.gated import Shop
 from tests.conformance.saving import HOUR, hand_over, long_work, saved, snooze, start, values
 from tests.support.waiting import job, receive, until
 
-pytestmark = pytest.mark.everyday("postgres")
-
 
 @pytest.fixture
 def shop(app):
@@ -119,7 +117,7 @@ def fail(shop, job, delay=0.0, how="after_failure"):
 @pytest.mark.parametrize(
     "unique",
     [
-        pytest.param(Unique(by="key", while_running="skip"), marks=pytest.mark.everyday("rabbitmq"), id="skip"),
+        pytest.param(Unique(by="key", while_running="skip"), id="skip"),
         pytest.param(Unique(by="key", debounce=0.001), id="debounced"),
     ],
 )

@@ -14,7 +14,6 @@ def mill(app):
     return mill
 
 
-@pytest.mark.everyday
 def test_a_flow_is_stalled_while_other_inputs_still_wait(mill):
     needed, tolerated = mill.number.prepare(1), mill.number.prepare(1)
     stalled = mill.total.enqueue([needed.output, mill.part(2).output])
@@ -44,7 +43,6 @@ def test_a_flow_with_a_stalled_job_and_a_held_up_one_counts_once(mill):
         assert (summary.stalled_flows, summary.stalled_jobs, summary.held_up_jobs) == (1, 1, 1)
 
 
-@pytest.mark.everyday
 def test_a_cancel_of_the_flow_takes_all_last_jobs_and_starts_no_cleanup(mill):
     letter, slow = mill.number.prepare(1), mill.part(2)
     stalled = mill.total.prepare([letter.output])

@@ -1,7 +1,5 @@
 """Start marks: a later delivery of a started attempt is told so, and no other one is."""
 
-import pytest
-
 from dibs import Dead, Released, RetryIn
 from dibs.model.checkpoints import after_snooze
 from dibs.model.merging import refresh
@@ -9,8 +7,6 @@ from dibs.model.start_marks import has_start_mark, with_start_mark, with_void_ma
 from tests.conformance.asking import a_run, life
 from tests.support.start_marks import marked
 from tests.support.waiting import TIMEOUT, job, receive
-
-pytestmark = pytest.mark.everyday
 
 
 def take_job(world):

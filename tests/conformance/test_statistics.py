@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 
-import pytest
-
 from dibs.brokers.contract import Broker
 from dibs.ledger.statistics import MINUTE, Minute, PastRun
 from dibs.model.message import now_ms
@@ -14,8 +12,6 @@ from tests.conformance.asking import a_run
 from tests.support.settling import settle
 from tests.support.waiting import job, receive, until
 from tests.support.worlds import World
-
-pytestmark = pytest.mark.everyday("postgres")
 
 HOUR = 60 * MINUTE
 

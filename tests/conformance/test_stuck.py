@@ -38,7 +38,6 @@ def test_running_and_delayed_jobs_are_not_stuck(shop):
     shop.until(lambda: stuck(shop.app) == Stuck())
 
 
-@pytest.mark.everyday
 def test_a_paused_key_is_named_with_its_oldest_job_and_in_the_forecast(shop):
     first = pause_key(shop)
 

@@ -15,8 +15,6 @@ from dibs.outcome import Cancelled, Dead, Released, RetryIn, Run
 from tests.support.settling import done, settle
 from tests.support.waiting import job, until
 
-pytestmark = pytest.mark.everyday
-
 
 def moment(ms):
     return dt.datetime.fromtimestamp(ms / 1000, dt.UTC)

@@ -11,8 +11,6 @@ from dibs.ledger.job_info import Note
 from tests.conformance.asking import a_run, found, snapshot
 from tests.support.waiting import TIMEOUT, receive, until
 
-pytestmark = pytest.mark.everyday("postgres")
-
 
 @pytest.fixture
 def job(app, monkeypatch):
@@ -36,7 +34,6 @@ def test_a_watcher_gets_each_status_and_progress_and_then_the_result(app, job):
     assert [each.status for each in app.job(job.id).watch()] == ["done"]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_coroutine_watches_a_job_until_it_is_cancelled(app, job):
     async def follow():
         states = job.watch()
@@ -48,7 +45,6 @@ def test_a_coroutine_watches_a_job_until_it_is_cancelled(app, job):
     assert asyncio.run(follow()) == ["ready", "cancelled"]
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_job_that_is_removed_or_never_existed_ends_the_watch_with_an_error(app, job, monkeypatch):
     states = job.watch()
     next(states)

@@ -30,8 +30,6 @@ from tests.support.worlds import World
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.support.worlds_sqlite import SqliteWorld
 
-pytestmark = pytest.mark.long
-
 #: What the log says where a message did harm: to an executor, to the connection, to a channel, to its record.
 _TROUBLE = (
     "Traceback",

@@ -29,8 +29,6 @@ from tests.support.rabbit_releases import SYSTEM
 from tests.support.waiting import receive_nothing, until
 from tests.support.workers import ROOT, Worker
 
-pytestmark = pytest.mark.long
-
 
 @pytest.fixture
 def make_stage(tmp_path: Path) -> Iterator[Callable[[str], Stage]]:

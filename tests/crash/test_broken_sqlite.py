@@ -210,7 +210,6 @@ def test_a_full_disk_is_survived(tmp_path: Path) -> None:
         as_root("umount", "--lazy", str(tmp_path), otherwise=instead)
 
 
-@pytest.mark.long
 def test_a_file_that_became_read_only_is_told_to_new_programs_and_used_by_old_ones() -> None:
     with tempfile.TemporaryDirectory() as directory, made_stage(Path(directory)) as stage:
         Path(directory).chmod(0o777)
@@ -314,7 +313,6 @@ def copy_online(source: Path, target: Path) -> None:
         connection.backup(copy)
 
 
-@pytest.mark.long
 def test_a_worker_that_a_restore_has_removed_ends_and_names_the_restore(stage: SqliteStage) -> None:
     stage.enqueue("work", "in the backup")
     copy_online(stage.world.path, stage.directory / "backup.db")
@@ -349,7 +347,6 @@ say("joined"); input(); say(len(consumer.receive(1))); input()
     stage.assert_done_once({"claimed"})
 
 
-@pytest.mark.long
 def test_a_job_that_a_restore_brings_back_as_running_runs_again(stage: SqliteStage) -> None:
     worker = stage.worker("-p", "1")
     gate = stage.hold(worker)
@@ -400,7 +397,6 @@ def test_a_worker_whose_lock_file_was_removed_makes_another_and_is_taken_over_fr
     stage.wait_for("end", 2)
 
 
-@pytest.mark.long
 def test_a_worker_that_died_without_its_lock_file_is_declared_dead_by_the_command_it_is_reported_with(
     stage: SqliteStage,
 ) -> None:
@@ -424,7 +420,6 @@ def test_a_worker_that_died_without_its_lock_file_is_declared_dead_by_the_comman
     stage.wait_for("end", 1)
 
 
-@pytest.mark.long
 def test_a_worker_stopped_inside_its_transaction_is_named_and_its_outcome_counts(stage: SqliteStage) -> None:
     stage.app.broker.send([stage.message("work", "settled"), stage.message("work", "waiting")])
     script = f"""
@@ -450,7 +445,6 @@ consumer.settle([(delivery, Done())])
     stage.assert_done_once({"waiting"})
 
 
-@pytest.mark.long
 def test_a_process_stopped_in_the_line_holds_nobody_up(stage: SqliteStage) -> None:
     worker = stage.worker("-p", "1")
     script = (
@@ -468,7 +462,6 @@ def test_a_process_stopped_in_the_line_holds_nobody_up(stage: SqliteStage) -> No
     assert "the broker refuses" not in worker.log
 
 
-@pytest.mark.long
 def test_a_worker_ends_soon_though_another_program_holds_the_lock(stage: SqliteStage) -> None:
     worker = stage.worker("-p", "1", "--grace", "0")
     stage.hold(worker)

@@ -15,8 +15,6 @@ from tests.support.rabbit_node import Node
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
-pytestmark = pytest.mark.long
-
 JOBS = 1000
 
 

@@ -11,8 +11,6 @@ import pytest
 from tests.crash.conftest import Stage, on_one_broker
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
-
 
 def cancel(stage: Stage, job: str) -> str:
     """Cancel a job and return the broker's answer."""

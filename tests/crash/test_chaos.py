@@ -24,7 +24,7 @@ from tests.support.chaos_runs import LIMITS, SLACK, assert_limits_held, chaos, s
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.chaos]
+pytestmark = pytest.mark.chaos
 
 #: Each is made at least once in 25 seconds, and ten kills of an executor are planned.
 KINDS = {"executor", "supervisor", "session", "producer", "freeze", "stop", "everybody"}

@@ -25,7 +25,7 @@ def finish_on_the_other(stage, job):
     return [int(event.key) for event in stage.events("item")]
 
 
-@pytest.mark.parametrize("name", [pytest.param("plain", marks=pytest.mark.everyday), "unique"])
+@pytest.mark.parametrize("name", ["plain", "unique"])
 def test_a_stopped_job_continues_on_another_worker_and_repeats_nothing(stage, name):
     job, first = start_on_one_of_two(stage, name)
 
@@ -52,7 +52,6 @@ def test_a_killed_job_continues_from_its_stored_checkpoint(stage):
     assert items.count(stored) == 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
 def test_jobs_that_advance_between_two_kills_continue_side_by_side(stage):
     task = checkpoint_tasks.declare(stage.app)["plain"].using(queue="left")
@@ -80,7 +79,6 @@ def restart_until_ended(stage, *, bad_row, end):
     return job.info(), len(stage.events("death"))
 
 
-@pytest.mark.long
 def test_a_row_that_always_kills_the_worker_buries_its_job_however_quick_the_saves_are(stage):
     info, deaths = restart_until_ended(stage, bad_row=30, end=1000)
 
@@ -88,7 +86,6 @@ def test_a_row_that_always_kills_the_worker_buries_its_job_however_quick_the_sav
     assert deaths <= (14 if stage.world.name == "rabbitmq" else 9)  # ten or seven, unless the machine stalls
 
 
-@pytest.mark.long
 def test_a_job_that_kills_its_worker_after_every_fifty_quick_rows_finishes(stage):
     info, _ = restart_until_ended(stage, bad_row=1000, end=400)
 

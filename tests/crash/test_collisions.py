@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.colliding_fleet import CollidingFleet
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 def test_no_rule_is_broken_if_colliding_workers_are_killed_behind_pgbouncer(postgres_world, pgbouncer, tmp_path):

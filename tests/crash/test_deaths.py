@@ -22,7 +22,6 @@ from tests.support.workers import Worker, is_alive
 from tests.support.worlds_rabbitmq import RabbitWorld
 
 
-@pytest.mark.long
 def test_a_job_whose_executor_is_killed_is_done_by_the_next_one(stage: Stage, tmp_path: Path) -> None:
     over = tmp_path / "over"
     worker = stage.worker("-p", "1")
@@ -71,7 +70,6 @@ def knows_of_a_run(stage: Stage) -> bool:
     return any(isinstance(entry, Began) for entry in world.recorded())
 
 
-@pytest.mark.long
 def test_the_run_that_a_killed_worker_lost_is_told_with_the_one_that_came_instead(
     stage: Stage, tmp_path: Path
 ) -> None:
@@ -108,7 +106,6 @@ def test_executors_die_with_their_supervisor(stage: Stage) -> None:
     until(lambda: not any(is_alive(pid) for pid in executors))
 
 
-@pytest.mark.repeats
 def test_what_a_job_started_dies_with_its_executor(stage: Stage) -> None:
     worker = stage.worker("-p", "1")
     stage.enqueue("spawn", "a")
@@ -139,7 +136,6 @@ def test_a_job_that_kills_its_executor_is_set_aside_after_three_crashes(stage: S
     until(lambda: worker.executors)
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_the_innocent_beside_a_killer_lose_no_attempt(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "-c", "8")
     prepared = [stage.app.get_task("tests.crash.tasks.work").prepare(f"good-{n}", 0.02) for n in range(50)]
@@ -155,7 +151,6 @@ def test_the_innocent_beside_a_killer_lose_no_attempt(stage: Stage) -> None:
     assert worker.log.count("job will be tried again") == 2  # the killer's first two crashes, and nobody else's
 
 
-@pytest.mark.long
 @on_one_broker
 def test_executors_that_die_together_are_all_replaced(stage: Stage) -> None:
     worker = stage.worker("-p", "4")
@@ -195,7 +190,6 @@ def test_a_coroutine_that_cancels_itself_last_thing_is_done_and_harms_nobody(sta
     assert "executor died" not in worker.log
 
 
-@pytest.mark.long
 @on_one_broker
 def test_a_job_that_writes_to_its_executors_line_is_found_out(stage: Stage) -> None:
     stage.worker("-p", "1")
@@ -207,8 +201,6 @@ def test_a_job_that_writes_to_its_executors_line_is_found_out(stage: Stage) -> N
     until(lambda: [letter.reason for letter in stage.app.broker.dead("default", limit=5)] == ["crashed"])
 
 
-@pytest.mark.long
-@pytest.mark.repeats("postgres")
 def test_a_job_that_has_crashed_before_runs_alone_and_holds_nobody_up(stage: Stage) -> None:
     stage.worker("-p", "1", "-c", "4")
     work = stage.app.get_task("tests.crash.tasks.work")
@@ -228,8 +220,6 @@ def test_a_job_that_has_crashed_before_runs_alone_and_holds_nobody_up(stage: Sta
     assert alone not in {event.pid for event in ends if event.key == "long"}
 
 
-@pytest.mark.long
-@pytest.mark.repeats
 def test_a_job_that_crashes_once_is_done_the_second_time(stage: Stage) -> None:
     stage.worker("-p", "1", "-c", "4")
 
@@ -298,8 +288,6 @@ def test_a_job_that_kills_whole_workers_is_set_aside_and_the_innocent_go_on(stag
     assert "The worker died while this job ran alone" in letter.error
 
 
-@pytest.mark.long
-@pytest.mark.repeats
 def test_a_job_for_want_of_memory_killed_by_the_system_is_set_aside_with_the_memory_it_used(stage: Stage) -> None:
     with small_cgroup(100_000_000) as cgroup:
         stage.worker("-p", "1")

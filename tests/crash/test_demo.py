@@ -19,7 +19,7 @@ from tests.support.waiting import until
 from tests.support.worlds import World
 from tests.support.worlds_sqlite import Process
 
-pytestmark = [pytest.mark.releases, pytest.mark.everyday("rabbitmq")]
+pytestmark = pytest.mark.releases
 
 COMMAND = [sys.executable, "-P", "-m", "dibs", "demo"]
 
@@ -56,7 +56,6 @@ def url(shared_world: World) -> str | None:
     return None if shared_world.name == "sqlite" else shared_world.url
 
 
-@pytest.mark.everyday("postgres")
 def test_the_demo_keeps_every_promise_and_shows_it(url: str | None, tmp_path: Path) -> None:
     ran = demo(*(["--url", url] if url else []), directory=tmp_path)
 
@@ -72,7 +71,6 @@ def test_the_demo_keeps_every_promise_and_shows_it(url: str | None, tmp_path: Pa
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
 def test_a_demo_begins_anew_where_one_was_killed_with_its_workers(shared_world: World, tmp_path: Path) -> None:
     url = shared_world.url
@@ -91,7 +89,6 @@ sys.stdin.read()
     assert_kept(ran)
 
 
-@pytest.mark.long
 def test_a_demo_that_stands_still_for_longer_than_its_victim_runs_still_kills_it(tmp_path: Path) -> None:
     with subprocess.Popen(COMMAND, env={**os.environ, "TMPDIR": str(tmp_path)}, stdout=subprocess.PIPE) as process:
         try:
@@ -109,7 +106,6 @@ def test_a_demo_that_stands_still_for_longer_than_its_victim_runs_still_kills_it
             process.communicate()
 
 
-@pytest.mark.long
 def test_a_demo_that_is_ended_early_leaves_nothing_behind(tmp_path: Path) -> None:
     with subprocess.Popen(COMMAND, env={**os.environ, "TMPDIR": str(tmp_path)}, stdout=subprocess.PIPE) as process:
         until(lambda: bool(list(tmp_path.glob("*/evidence/*"))))

@@ -5,13 +5,9 @@ from __future__ import annotations
 import subprocess
 import sys
 
-import pytest
-
 from tests.crash.conftest import Stage
 from tests.support.waiting import until
 from tests.support.workers import ROOT
-
-pytestmark = pytest.mark.everyday("rabbitmq")
 
 
 def test_a_job_that_no_worker_could_start_in_time_is_dead_and_shown(stage: Stage) -> None:

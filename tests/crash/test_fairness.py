@@ -42,7 +42,6 @@ def most_hoarded(stage: Stage) -> int:
     return max(counts) - min(counts)
 
 
-@pytest.mark.everyday("postgres")
 def test_long_jobs_hold_no_short_ones_up(stage: Stage) -> None:
     done = stage.directory / "done"
     work, long_job = (stage.app.get_task(f"tests.crash.tasks.{name}") for name in ("work", "wait_for_file"))

@@ -14,7 +14,7 @@ from tests.support.chaos_runs import FLOWS, PLAN, SLACK, assert_flows_held, chao
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.timeout(30 + SLACK + 60), pytest.mark.long, pytest.mark.chaos]
+pytestmark = [pytest.mark.timeout(30 + SLACK + 60), pytest.mark.chaos]
 
 
 def test_flows_end_rightly_under_kills_on_sqlite(tmp_path):

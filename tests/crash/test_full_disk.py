@@ -19,8 +19,6 @@ from tests.support.rooted import as_root
 from tests.support.waiting import job
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
-pytestmark = pytest.mark.slow
-
 FULL = "is full: nothing was stored"
 TRACEBACK = "Traceback (most recent call last):\n" + '  File "shop.py", line 1\n' * 150 + "shop.Declined: no funds"
 
@@ -83,7 +81,6 @@ def fail_twice(message, run):
     return Dead("failed", TRACEBACK, run=run)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("size", "outcome_of"), [(300, succeed), (10_000, succeed), (5000, return_much), (400_000, succeed)]
 )
@@ -100,7 +97,6 @@ def test_a_backlog_that_filled_its_volume_drains_and_makes_room_for_new_jobs(wor
     assert count * (size + 256) > 3_000_000
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("size", [900, 10_000])
 def test_a_backlog_that_fails_becomes_dead_letters_that_can_be_dropped(world, size):
     count = fill_with_jobs(world, size)
@@ -126,7 +122,6 @@ def test_a_backlog_that_filled_its_volume_is_purged(world, size, is_shared):
     broker.send([a_job(10_000)])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("size", [10, 10_000])
 def test_a_backlog_that_filled_its_volume_is_cancelled(world, size):
     fill_with_jobs(world, size)
@@ -140,7 +135,6 @@ def test_a_backlog_that_filled_its_volume_is_cancelled(world, size):
     assert drain(broker, succeed) == 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("size", [2000, 10_000, 400_000])
 def test_the_jobs_of_a_killed_worker_are_taken_over_on_a_full_volume(world, size):
     count = fill_with_jobs(world, size)

@@ -98,7 +98,6 @@ def test_a_job_that_kills_the_only_worker_again_and_again_is_counted(world):
     assert returns == [0, 1, 2]
 
 
-@pytest.mark.long
 def test_a_running_job_keeps_its_key_through_a_kill_of_the_server(world, rabbit_node):
     broker, jobs = world.open(), [limited(), limited()]
     broker.send(jobs)
@@ -116,7 +115,6 @@ def test_a_running_job_keeps_its_key_through_a_kill_of_the_server(world, rabbit_
     assert ids(receive(consumer, 1)) == [jobs[1].id]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("queue", ["reports", "jobs"])
 def test_deleting_a_queue_of_the_gate_blocks_no_key(world, queue):
     broker, waiting = world.open(), limited()
@@ -136,7 +134,6 @@ def test_deleting_a_queue_of_the_gate_blocks_no_key(world, queue):
     assert ids(receive(consumer, 1)) == [waiting.id if queue == "reports" else later.id]
 
 
-@pytest.mark.long
 def test_an_alarm_stops_neither_plain_jobs_nor_counting(shop, rabbit_node, world):
     gated, plain = shop.limited.enqueue(1), shop.plain.using(queue="other").enqueue(1)
     shop.has("api", waiting=1)
@@ -203,7 +200,6 @@ def test_jobs_are_counted_purged_and_moved_without_a_worker(world, tmp_path):
     until(lambda: [(each.waiting, each.delayed) for each in operator.gate.report().limits] == [(0, 1)])
 
 
-@pytest.mark.long
 def test_a_leader_may_connect_before_its_constructor_has_returned(world, monkeypatch, caplog):
     candidate = leader.CandidateLink
 
@@ -222,7 +218,6 @@ def test_a_leader_may_connect_before_its_constructor_has_returned(world, monkeyp
     assert "cannot coordinate" not in caplog.text
 
 
-@pytest.mark.everyday
 def test_a_move_that_fails_leaves_its_jobs_and_marks_the_doubtful_ones(world):
     broker = world.open()
     broker.send([limited(), limited()])
@@ -235,7 +230,6 @@ def test_a_move_that_fails_leaves_its_jobs_and_marks_the_doubtful_ones(world):
         assert [piece.is_doubtful for piece in pieces] == doubts
 
 
-@pytest.mark.everyday
 def test_a_call_after_a_cancel_runs(app):
     task = app.task(name="unique", unique="key")(work)
     first, merged = task.enqueue(7, "first"), task.enqueue(7, "merged")
@@ -267,7 +261,6 @@ def test_a_call_after_the_result_is_not_skipped_although_reports_lag(shop, monke
     assert shop.start(shop.skipping.enqueue(7))
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("is_closing", [False, True])
 def test_the_result_of_a_skipping_job_is_stored_without_a_leader(shop, monkeypatch, is_closing):
     monkeypatch.setattr(participant, "_OVER_TIMEOUT", 3600 if is_closing else 0.01)
@@ -281,7 +274,6 @@ def test_the_result_of_a_skipping_job_is_stored_without_a_leader(shop, monkeypat
     assert running.result(60) == 1
 
 
-@pytest.mark.everyday
 def test_a_busy_server_that_counts_no_job_or_leader_is_asked_again(shop, monkeypatch):
     shop.limited.enqueue(1)
     shop.plain.using(queue="other").enqueue(1)
@@ -335,7 +327,6 @@ def test_a_merged_id_selects_the_dead_letter_of_its_job(shop, world, capfd):
     until(lambda: shop.app.control.drop(call.id) == 1)
 
 
-@pytest.mark.everyday
 def test_calls_with_one_id_get_the_result_of_their_job(shop):
     broker = shop.app.broker
     calls = [with_keys(job("default", id="own", enqueued=at), Keys(unique="a")) for at in (1000, 5000)]
@@ -363,7 +354,6 @@ def test_slow_jobs_of_both_kinds_take_turns(shop):
     assert len(tasks) < 50
 
 
-@pytest.mark.long
 def test_the_leader_grows_to_its_capacity_and_renews_its_jobs(world, monkeypatch):
     monkeypatch.setattr(backlog, "MAX_JOBS", 20)
     monkeypatch.setattr(intake, "_WINDOW", 5)
@@ -381,7 +371,6 @@ def test_the_leader_grows_to_its_capacity_and_renews_its_jobs(world, monkeypatch
     finish(broker.consume(["q"], limit=1), jobs)
 
 
-@pytest.mark.everyday
 def test_a_job_of_the_largest_size_passes_and_a_foreign_message_does_no_harm(world, rabbit_node):
     with rabbit_node.message_limit(200_000):
         broker = world.open()
@@ -397,7 +386,6 @@ def test_a_job_of_the_largest_size_passes_and_a_foreign_message_does_no_harm(wor
         assert [delivery.message for delivery in receive(consumer, 1)] == [sent]
 
 
-@pytest.mark.long
 def test_the_documented_permissions_suffice_and_missing_ones_are_named(app, world, rabbit_node, caplog):
     with ExitStack() as stack:
 

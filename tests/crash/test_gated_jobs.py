@@ -29,7 +29,6 @@ def start(app, tmp_path):
     return lambda *more: Worker("tests.crash.gated_app:app", "-p", "1", *more, directory=tmp_path / "logs", env=env)
 
 
-@pytest.mark.everyday
 def test_burst_workers_finish_all_waiting_jobs_within_the_limit(app, start, path):
     app.enqueue_many(app.tasks["two"].prepare(str(path), key) for key in "ab" * 100)
 
@@ -43,7 +42,6 @@ def test_burst_workers_finish_all_waiting_jobs_within_the_limit(app, start, path
     assert len(events(path, "end")) == 200
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_cancel_a_time_limit_and_crashes_free_the_key(app, start, path):
     task = app.tasks["one"]
     cancelled = task.enqueue(str(path), "a", "hang")
@@ -62,7 +60,6 @@ def test_a_cancel_a_time_limit_and_crashes_free_the_key(app, start, path):
         until(lambda: cancelled.status() == "cancelled")
 
 
-@pytest.mark.long
 def test_jobs_that_were_prefetched_behind_a_long_one_do_not_wait_for_their_rate_again(app, start, path):
     task = app.tasks["hourly"]
     app.enqueue_many(task.prepare(str(path), str(key), "linger" if key % 100 == 70 else "") for key in range(300))
@@ -73,7 +70,6 @@ def test_jobs_that_were_prefetched_behind_a_long_one_do_not_wait_for_their_rate_
     assert sorted(int(event.key) for event in events(path, "start")) == list(range(300))
 
 
-@pytest.mark.long
 def test_a_job_that_was_prefetched_behind_a_long_one_gives_its_key_back(app, start, path):
     task = app.tasks["one"]
     short = [task.prepare(str(path), str(number)) for number in range(100)]

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from dibs import Dibs
 from tests.support.evidence import events
 from tests.support.waiting import until
@@ -13,7 +11,6 @@ from tests.support.workers import Worker
 from tests.support.worlds_rabbitmq import RabbitWorld
 
 
-@pytest.mark.everyday
 def test_plain_messages_that_were_only_handed_back_are_no_suspects(rabbit_node, tmp_path: Path) -> None:
     world = RabbitWorld(rabbit_node)
     log = tmp_path / "evidence.tsv"

@@ -3,8 +3,6 @@
 import os
 import signal
 
-import pytest
-
 from tests.conformance.asking import life
 
 
@@ -13,7 +11,6 @@ def outcomes(stage, job_id, count):
     return [(run.attempt, run.outcome) for run in found.runs]
 
 
-@pytest.mark.repeats("postgres")
 def test_runs_cut_off_by_the_grace_period_and_by_a_dead_executor_are_recorded(stage):
     gate = stage.directory / "gate"
     ids = [stage.enqueue("wait_for_file", key, str(gate)) for key in "ab"]

@@ -3,8 +3,6 @@
 import signal
 import socket
 
-import pytest
-
 from dibs.worker.supervisor.crashes import CRASH_LIMIT
 from tests.support.waiting import job, until
 from tests.support.workers import is_alive
@@ -17,8 +15,6 @@ def keys(stage, kind, count):
     return sorted(event.key for event in stage.wait_for(kind, count))
 
 
-@pytest.mark.repeats
-@pytest.mark.everyday
 def test_interleaved_jobs_keep_their_tenants_and_crashes_and_time_limits_are_reported(stage):
     worker = stage.worker("-p", "1", "-c", "2", module="hooked_tasks")
     meet, hang = (stage.app.task(name=name)(lambda: None) for name in ("meet", "hang"))
@@ -34,7 +30,6 @@ def test_interleaved_jobs_keep_their_tenants_and_crashes_and_time_limits_are_rep
     assert keys(stage, "sentry", 2) == ["killer 7", "slow 8"]
 
 
-@pytest.mark.everyday("postgres")
 def test_a_job_that_kills_the_whole_worker_is_reported(stage):
     stage.app.broker.send([job("default", b'{"args": [true]}', id="killer", is_suspect=True, **LAST_CHANCE)])
 

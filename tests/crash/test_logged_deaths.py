@@ -12,7 +12,6 @@ from tests.support.workers import Worker
 from tests.support.worlds_rabbitmq import RabbitWorld
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("shared_world", ["postgres", "rabbitmq"], indirect=True)
 def test_each_death_is_logged_once_and_a_stop_is_not(shared_world, tmp_path):
     """On SQLite, a death is logged only if the worker held jobs."""
@@ -40,7 +39,6 @@ def test_each_death_is_logged_once_and_a_stop_is_not(shared_world, tmp_path):
         assert logged() == sorted([first.pid, second.pid])
 
 
-@pytest.mark.long
 def test_the_documented_permissions_suffice_to_log_a_death(rabbit_node, tmp_path):
     with ExitStack() as stack:
         world = stack.enter_context(closing(RabbitWorld(rabbit_node)))

@@ -15,8 +15,6 @@ from tests.support.waiting import until
 from tests.support.worlds import World
 from tests.support.worlds_rabbitmq import RabbitWorld
 
-pytestmark = pytest.mark.everyday("postgres")
-
 #: Seconds after which the impatient server takes a job away, give or take its tick of one second.
 TIMEOUT = 3.0
 
@@ -41,7 +39,6 @@ def impatient_stage(impatient_node: Node, tmp_path: Path) -> Iterator[Stage]:
         made.app.close()
 
 
-@pytest.mark.everyday
 def test_a_job_longer_than_the_consumer_timeout_runs_once(impatient_stage: Stage) -> None:
     stage = impatient_stage
     worker = stage.worker("-p", "1")
@@ -74,7 +71,6 @@ def test_a_job_whose_worker_dies_after_a_renewal_is_done_by_another_worker(impat
     assert starts[1].at - killed < 20.0  # at the latest when the copy's 5 s are over; the rest is for a busy machine
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_a_job_that_holds_the_gil_for_longer_than_three_heartbeats_runs_once(
     shared_world: World, tmp_path: Path
 ) -> None:

@@ -63,7 +63,6 @@ def test_a_burst_runs_every_job_and_ends_although_the_server_is_slow(stage, prox
     assert sorted(event.key for event in stage.events("end")) == queues[:3]
 
 
-@pytest.mark.long
 def test_drain_runs_every_job_although_the_server_is_slow(stage, proxy):
     ran = []
     with closing(Dibs(proxy.url("?ledger=off"), namespace=stage.namespace)) as app:
@@ -82,7 +81,6 @@ def test_drain_runs_every_job_although_the_server_is_slow(stage, proxy):
     assert ran == list("abc")
 
 
-@pytest.mark.everyday
 def test_a_type_is_a_task_name_only_where_it_can_be_one(stage):
     got = []
     with closing(Dibs(stage.world.url, namespace=stage.namespace, unknown_task_limit=0)) as app:

@@ -4,8 +4,6 @@ import pytest
 
 from tests.crash.metered_api import SIZES, TASKS, run_backlog
 
-pytestmark = pytest.mark.long
-
 
 @pytest.mark.parametrize("task", TASKS)
 @pytest.mark.parametrize("sizes", SIZES)

@@ -34,8 +34,6 @@ from tests.support.rabbit_node import Node
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import Process
 
-pytestmark = pytest.mark.long
-
 _DAY_MS = 86_400_000
 
 

@@ -16,8 +16,6 @@ from dibs import Dibs
 from tests.crash.moving import EACH_END, Route, doubts_in
 from tests.support.rabbit_node import Node
 
-pytestmark = pytest.mark.long
-
 #: How often a mover is killed, and within how many seconds of its start.
 _KILLS, _WITHIN = 20, 0.5
 _BACKLOG = 3_000

@@ -8,8 +8,6 @@ from dibs import Dibs, Limit
 from tests.crash.moving import ROUTES, Route
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.mark.parametrize("name", ROUTES)
 def test_a_delayed_job_keeps_its_place_across_queues(name, request, tmp_path):

@@ -32,7 +32,7 @@ def assert_buried(stage, job, cause):
     assert cause in info.error
 
 
-@pytest.mark.parametrize("name", [pytest.param("plain", marks=pytest.mark.everyday), "ordered"])
+@pytest.mark.parametrize("name", ["plain", "ordered"])
 def test_a_killed_workers_job_is_buried_and_runs_again_only_by_a_replay(stage, name):
     first = start_worker(stage, "-c", "1")
     started, waiting = enqueue(stage, started=name, waiting=name)
@@ -126,9 +126,7 @@ def test_a_job_that_outlasts_the_grace_period_is_buried(stage):
     assert starts(stage) == ["once"]
 
 
-@pytest.mark.long
 @on_one_broker
-@pytest.mark.slow
 def test_a_job_is_buried_if_its_neighbour_ignores_a_cancel(stage):
     start_worker(stage, "-c", "2")
     job, neighbour = enqueue(stage, once="plain", neighbour="stubborn")

@@ -14,12 +14,9 @@ from tests.support.preloading import Shop
 from tests.support.waiting import until
 from tests.support.workers import is_alive
 
-pytestmark = pytest.mark.everyday("postgres")
-
 on_sqlite = pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)
 
 
-@pytest.mark.long
 def test_the_app_is_imported_once_and_executors_share_no_seed_or_id(tmp_path):
     shop = Shop(
         tmp_path,
@@ -79,7 +76,6 @@ def test_an_executor_ends_its_threads_exit_functions_and_files(tmp_path):
     assert (tmp_path / "late").read_text() == "thread atexit"
 
 
-@pytest.mark.everyday
 def test_executors_inherit_no_connection_of_dibs_or_django(shared_world, tmp_path):
     shop = Shop(
         tmp_path,
@@ -123,7 +119,6 @@ def test_threads_of_the_import_are_named(tmp_path):
     assert worker.log.count("start them in on_start threads=poller\n") == 1
 
 
-@pytest.mark.long
 @on_sqlite
 def test_a_job_outlives_the_template_and_runs_again_after_its_executor_is_killed(stage: Stage):
     worker = stage.worker("--preload", "-p", "1")
@@ -173,7 +168,6 @@ def test_a_stop_signal_to_all_processes_lets_the_job_finish(stage: Stage):
     assert "died" not in worker.log
 
 
-@pytest.mark.long
 def test_only_a_new_template_reads_changed_code_and_waits_out_an_error(tmp_path):
     shop = Shop(tmp_path)
     with shop.worker("--preload", "-p", "2", "--max-jobs", "1") as worker:

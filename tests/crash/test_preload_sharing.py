@@ -18,8 +18,6 @@ from dibs.system.inheritance import NewDescriptors
 from tests.support.preloading import Shop
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
-
 FALLBACK = "so each executor imports the app itself"
 
 
@@ -139,7 +137,6 @@ def test_a_connection_that_a_thread_opens_later_is_not_shared_either(tmp_path):
     assert [job.pid for job in jobs if job.key == "1"] == [connected.pid]
 
 
-@pytest.mark.long
 def test_an_app_that_can_be_imported_only_once_still_runs_its_jobs(tmp_path):
     shop = Shop(
         tmp_path,
@@ -177,31 +174,27 @@ def look():
 DROPS = "(pool.clear(), databases.clear())"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("holding", "hook", "warning"),
     [
         (LISTENS, DROPS, "closed in each executor.*import_error=OSError.*in use"),
         (f"with contextlib.suppress(OSError): {LISTENS}", "None", FALLBACK),
-        pytest.param(
+        (
             "fcntl.flock(held := open('lock', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB)",
             DROPS,
             "closed in each executor.*import_error=BlockingIOError",
-            marks=pytest.mark.long,
         ),
-        pytest.param(
+        (
             "fcntl.flock(held := open('lock', 'w'), fcntl.LOCK_EX)",
             DROPS,
             "closed in each executor.*import_error=no end after",
-            marks=pytest.mark.long,
         ),
-        pytest.param(
+        (
             LISTENS,
             f"{DROPS} and databases.extend(sqlite3.connect('own.db') for _ in range(99))",
             "closed in each executor",
-            marks=pytest.mark.long,
         ),
-        pytest.param("", DROPS, FALLBACK, marks=pytest.mark.long),
+        ("", DROPS, FALLBACK),
     ],
     ids=["listens", "listens if it can", "locks", "waits for a lock", "reconnects", "neither"],
 )
@@ -218,7 +211,6 @@ def test_an_import_with_a_connection_is_forked_only_if_a_second_one_fails(tmp_pa
     assert len({event.key for event in shop.events("stopped")}) == 1, "only the supervisor's children run stop hooks"
 
 
-@pytest.mark.long
 def test_a_worker_that_stops_while_its_template_forks_warns_of_no_background_process(tmp_path):
     source = "import signal; os.register_at_fork(after_in_child=lambda: (note('forked'), signal.pause()))"
     shop = Shop(tmp_path, source)
@@ -231,7 +223,6 @@ def test_a_worker_that_stops_while_its_template_forks_warns_of_no_background_pro
     assert "WARNING" not in worker.log
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("hook", "left"),
     [
@@ -254,7 +245,6 @@ def test_a_connection_that_no_hook_drops_stays_with_the_only_executor(tmp_path, 
     assert re.search(f"only one executor can start.*after_on_start={left}", worker.log, re.MULTILINE)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
 def test_a_pool_that_a_hook_drops_without_closing_it_allows_the_fork(tmp_path, postgres_world, driver):
     url = f"postgresql+{driver}://" + postgres_world.url.partition("://")[2].partition("?")[0]
@@ -322,7 +312,6 @@ def test_logs_metrics_servers_and_files_do_not_prevent_the_fork(tmp_path):
     assert sorted(b"".join(lines).count(b"worked") for lines in server.connections) == [0, 0, 1, 1, 1, 1]
 
 
-@pytest.mark.long
 def test_an_app_that_gevent_has_patched_is_forked_again_and_again(tmp_path):
     shop = Shop(tmp_path, "import gevent.monkey\ngevent.monkey.patch_all()\ngevent.sleep(0.01)")
 
@@ -396,7 +385,6 @@ SEEDINGS = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("seeding", "repeated", "forks", "named"), SEEDINGS.values(), ids=SEEDINGS)
 def test_random_numbers_are_as_without_preload_or_differ_between_executors(tmp_path, seeding, repeated, forks, named):
     shop = Shop(tmp_path, GENERATORS + seeding)

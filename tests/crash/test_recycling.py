@@ -10,7 +10,6 @@ from tests.support.waiting import until
 pytestmark = on_one_database
 
 
-@pytest.mark.repeats
 def test_an_executor_that_has_grown_is_replaced_between_jobs(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "--max-memory", "150")
     (first,) = worker.executors
@@ -28,8 +27,6 @@ def test_an_executor_that_has_grown_is_replaced_between_jobs(stage: Stage) -> No
     assert "WARNING" not in worker.log
 
 
-@pytest.mark.long
-@pytest.mark.repeats
 @pytest.mark.parametrize("slots", ["1", "4"])
 def test_executors_are_replaced_after_so_many_jobs_and_every_job_is_done_once(stage: Stage, slots: str) -> None:
     worker = stage.worker("-p", "2", "-c", slots, "--max-jobs", "40")

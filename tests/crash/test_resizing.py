@@ -5,8 +5,6 @@ from __future__ import annotations
 import signal
 from pathlib import Path
 
-import pytest
-
 from tests.crash.conftest import Stage, on_one_database
 from tests.support.waiting import until
 
@@ -47,7 +45,6 @@ def test_a_signal_ends_the_idle_executor_first_and_the_last_one_stays(stage: Sta
     assert len(stage.events("start")) == 1
 
 
-@pytest.mark.everyday
 def test_a_busy_executor_that_is_too_many_ends_behind_its_jobs(stage: Stage, tmp_path: Path) -> None:
     end = tmp_path / "end"
     worker = stage.worker("-p", "2", "-c", "2", module="plain_tasks")

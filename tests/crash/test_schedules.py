@@ -8,8 +8,6 @@ from dibs import Every
 from tests.schedules.fleet import Fleet, prove
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
-
 
 @pytest.fixture
 def fleet(shared_world, tmp_path):

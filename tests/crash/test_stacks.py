@@ -16,8 +16,6 @@ from tests.crash import stack_tasks
 from tests.crash.conftest import Stage, on_one_broker
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def app(stage: Stage) -> Iterator[Dibs]:
@@ -78,7 +76,6 @@ def test_a_coroutine_that_blocks_the_loop_and_one_that_waits_for_it_are_told_apa
     assert functions(stack_at(app, waiting, "asyncio.sleep(600)")) == ["awaiting", "fetch", "sleep"]
 
 
-@pytest.mark.long
 @on_one_broker
 def test_stacks_are_taken_while_c_code_holds_the_gil_of_a_preloaded_executor(stage: Stage, app: Dibs) -> None:
     stage.worker("-p", "1", "-c", "2", "--preload", module="stack_tasks")

@@ -16,8 +16,6 @@ from tests.support.workers import Worker
 from tests.support.worlds_sqlite import SqliteWorld
 
 
-@pytest.mark.long
-@pytest.mark.repeats("postgres")
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_running_job_may_finish(stage: Stage, number: signal.Signals) -> None:
     worker = stage.worker("-p", "1")
@@ -35,7 +33,6 @@ def test_a_running_job_may_finish(stage: Stage, number: signal.Signals) -> None:
     assert [event.key for event in stage.wait_for("end", 2)] == ["running", "waiting"]
 
 
-@pytest.mark.long
 @on_one_broker
 def test_a_signal_to_all_processes_of_a_worker_is_no_crash(stage: Stage) -> None:
     worker = stage.worker("-p", "1")
@@ -51,8 +48,6 @@ def test_a_signal_to_all_processes_of_a_worker_is_no_crash(stage: Stage) -> None
     assert [event.key for event in stage.events("end")] == ["running"]
 
 
-@pytest.mark.long
-@pytest.mark.repeats("postgres")
 def test_a_stopping_worker_gives_back_those_that_were_to_run_alone(stage: Stage) -> None:
     stopping = stage.worker("-p", "1", "-c", "2", "--grace", "60")
     stage.enqueue_gated("a")
@@ -69,8 +64,6 @@ def test_a_stopping_worker_gives_back_those_that_were_to_run_alone(stage: Stage)
     assert {event.key for event in stage.wait_for("end", 2)} == {"a", "b"}
 
 
-@pytest.mark.long
-@pytest.mark.repeats("postgres")
 def test_what_waits_to_run_alone_is_given_back_as_soon_as_the_worker_stops(stage: Stage) -> None:
     stopping = stage.worker("-p", "1", "-c", "2", "--grace", "60")
     stage.enqueue("work", "a", 60.0)
@@ -86,7 +79,6 @@ def test_what_waits_to_run_alone_is_given_back_as_soon_as_the_worker_stops(stage
     assert stage.events("end") == []
 
 
-@pytest.mark.everyday
 def test_after_the_grace_the_rest_is_handed_back_at_no_cost(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "--grace", "0.3")
     stage.enqueue_gated("long")
@@ -103,7 +95,6 @@ def test_after_the_grace_the_rest_is_handed_back_at_no_cost(stage: Stage) -> Non
     assert len(stage.events("start")) == 2
 
 
-@pytest.mark.repeats
 def test_a_second_signal_hands_back_at_once(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "--grace", "60")
     stage.enqueue("work", "long", 60.0)
@@ -117,7 +108,6 @@ def test_a_second_signal_hands_back_at_once(stage: Stage) -> None:
     assert "requeued unfinished" in worker.log
 
 
-@pytest.mark.long
 def test_a_stopping_worker_does_not_keep_what_others_could_do(stage: Stage) -> None:
     stopping = stage.worker("-p", "1", "-q", "left", "-q", "middle", "-q", "right", "--grace", "600")
     stage.enqueue_gated("long", queue="left")
@@ -134,7 +124,6 @@ def test_a_stopping_worker_does_not_keep_what_others_could_do(stage: Stage) -> N
     assert {first.key, second.key} == {"short-1", "short-2"}
 
 
-@pytest.mark.long
 def test_a_burst_ends_when_nothing_is_ready(stage: Stage) -> None:
     for number in range(30):
         stage.enqueue("work", str(number))
@@ -159,7 +148,6 @@ def test_coroutines_and_functions_run_side_by_side(stage: Stage) -> None:
     assert len({event.pid for event in stage.wait_for("end", 4)}) == 1
 
 
-@pytest.mark.long
 def test_an_idle_worker_sleeps(stage: Stage) -> None:
     worker = stage.worker("-p", "1")
     stage.enqueue("work", "warm-up")
@@ -196,7 +184,6 @@ def test_a_tasks_own_processes_end_as_elsewhere(stage: Stage, slots: str) -> Non
     assert [event.key for event in stage.wait_for("end", 1)] == ["a 0"]
 
 
-@pytest.mark.long
 def test_an_executor_that_can_not_be_replaced_is_tried_less_and_less_often(tmp_path: Path) -> None:
     world = SqliteWorld(tmp_path)
     (tmp_path / "shop.py").write_text(
@@ -236,7 +223,6 @@ def test_an_app_that_can_not_be_imported_is_told_once(tmp_path: Path) -> None:
     assert worker.log.count("RuntimeError: at import") == 1
 
 
-@pytest.mark.long
 def test_reload_starts_anew_when_a_file_changes_and_waits_out_an_error(tmp_path: Path) -> None:
     world = SqliteWorld(tmp_path)
     source = tmp_path / "shop.py"

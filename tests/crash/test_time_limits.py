@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.crash.conftest import Stage, on_one_database
 from tests.support.waiting import until
 
@@ -16,7 +14,6 @@ def reasons(stage: Stage, queue: str = "default") -> list[tuple[str, str]]:
     return [(letter.reason, letter.error.strip().splitlines()[-1]) for letter in letters]
 
 
-@pytest.mark.long
 def test_a_plain_function_that_sleeps_too_long_is_interrupted_and_cleans_up(stage: Stage) -> None:
     worker = stage.worker("-p", "1", module="plain_tasks")
     (executor,) = worker.executors
@@ -32,7 +29,6 @@ def test_a_plain_function_that_sleeps_too_long_is_interrupted_and_cleans_up(stag
     assert stage.events("swallowed") == []
 
 
-@pytest.mark.repeats
 def test_a_coroutine_that_takes_too_long_is_cancelled_and_cleans_up(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "-c", "4", "-q", "async")
     (executor,) = worker.executors
@@ -51,8 +47,6 @@ def test_a_coroutine_that_takes_too_long_is_cancelled_and_cleans_up(stage: Stage
     assert [event.key for event in stage.events("cleaned-up")] == ["long"]
 
 
-@pytest.mark.long
-@pytest.mark.repeats
 def test_a_function_on_a_thread_is_interrupted_and_its_executor_replaced(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "-c", "3")
     (executor,) = worker.executors
@@ -74,8 +68,6 @@ def test_a_function_on_a_thread_is_interrupted_and_its_executor_replaced(stage: 
     assert "executor died" not in worker.log
 
 
-@pytest.mark.long
-@pytest.mark.repeats
 def test_what_ignores_its_time_limit_loses_its_executor_when_the_others_there_are_done(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "-c", "2")
     (executor,) = worker.executors
@@ -103,7 +95,6 @@ def test_what_ignores_its_time_limit_loses_its_executor_when_the_others_there_ar
     assert ", in resist\n" in letter.error
 
 
-@pytest.mark.long
 def test_an_executor_that_is_silent_beyond_a_time_limit_is_killed_at_once(stage: Stage) -> None:
     worker = stage.worker("-p", "1", "-c", "2")
 
@@ -122,8 +113,6 @@ def test_an_executor_that_is_silent_beyond_a_time_limit_is_killed_at_once(stage:
     assert worker.log.count("job will be tried again") == 0
 
 
-@pytest.mark.long
-@pytest.mark.repeats
 def test_a_main_thread_that_no_signal_reaches_is_killed(stage: Stage) -> None:
     worker = stage.worker("-p", "1", module="plain_tasks")
     (executor,) = worker.executors
@@ -138,7 +127,6 @@ def test_a_main_thread_that_no_signal_reaches_is_killed(stage: Stage) -> None:
     assert (reason, "did not end when it was asked to" in error) == ("failed", True)
 
 
-@pytest.mark.long
 def test_a_time_limit_may_be_a_month(stage: Stage) -> None:
     worker = stage.worker("-p", "1", module="plain_tasks")
 

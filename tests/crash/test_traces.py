@@ -6,7 +6,6 @@ import json
 from pathlib import Path
 from typing import Any
 
-import pytest
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
@@ -18,8 +17,6 @@ from tests.crash import traced_tasks
 from tests.support.waiting import until
 from tests.support.workers import Worker
 from tests.support.worlds import World
-
-pytestmark = pytest.mark.everyday
 
 
 def spans_in(path: Path) -> list[dict[str, Any]]:

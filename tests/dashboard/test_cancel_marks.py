@@ -28,7 +28,6 @@ def jobs(app):
     return ids
 
 
-@pytest.mark.everyday
 def test_the_list_marks_the_job_and_does_not_offer_it_again(app, jobs):
     with client_of(app) as client:
         page = client.get("/jobs")

@@ -24,7 +24,6 @@ def shell(tmp_path: Path) -> Shell:
     return Shell(tmp_path)
 
 
-@pytest.mark.long
 def test_it_serves_until_it_is_interrupted_though_a_page_is_open(shell: Shell) -> None:
     shell.make_dead("boom")
 
@@ -44,7 +43,6 @@ def test_it_serves_until_it_is_interrupted_though_a_page_is_open(shell: Shell) -
     assert "Traceback" not in out
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("app", ["", "tasks:app"])
 def test_it_waits_for_a_database_that_is_not_there_and_makes_none(shell: Shell, app: str) -> None:
     with started(shell, *(["--app", app] if app else [])) as (_, url):
@@ -106,7 +104,6 @@ def test_a_password_in_the_environment_without_a_user_is_refused(shell: Shell) -
     assert TOKEN not in said
 
 
-@pytest.mark.long
 def test_a_secret_is_read_from_a_file_or_the_environment_and_seen_nowhere(shell: Shell) -> None:
     (shell.directory / "token").write_text(f"{TOKEN}\n")
     shell.make_empty()

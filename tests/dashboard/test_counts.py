@@ -128,7 +128,6 @@ def test_the_list_of_running_jobs_explains_the_prefetched_ones(scene):
         assert "2 running jobs. Workers report 1 in their slots." in total(read(client, "/jobs?status=running"))
 
 
-@pytest.mark.long
 def test_the_counts_refresh_with_the_page(browser, scene):
     scene.send("mail")
 
@@ -140,7 +139,6 @@ def test_the_counts_refresh_with_the_page(browser, scene):
         expect(page.get_by_role("link", name="ready 2")).to_be_visible()
 
 
-@pytest.mark.long
 def test_arguments_use_the_room_of_the_table(browser, scene):
     address = "https://hooks.example.com/v2/customers/4711/events/order-shipped"
     send(add_tasks(scene.app), "plain", address, "last")
@@ -154,7 +152,6 @@ def test_arguments_use_the_room_of_the_table(browser, scene):
         tab.check_modes()
 
 
-@pytest.mark.long
 def test_arguments_wrap_between_values(browser, scene):
     send(add_tasks(scene.app), "plain", 7, "t2")
 

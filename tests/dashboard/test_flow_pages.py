@@ -1,6 +1,5 @@
 """The list of flows, and the picture of one."""
 
-import pytest
 from playwright.sync_api import expect
 
 from dibs.brokers.flows.table import FlowTable
@@ -38,7 +37,6 @@ def test_without_scripts_the_list_leads_to_a_box_and_to_the_replay_of_the_cause(
     assert mill.result(job) == sum(range(52))
 
 
-@pytest.mark.long
 def test_the_picture_is_live_and_works_in_every_mode(browser, scene):
     mill = Mill(scene.app)
     job = batch(mill, 3)

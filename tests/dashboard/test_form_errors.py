@@ -73,7 +73,6 @@ def test_an_empty_selection_is_reported_below_the_buttons(scene, path, do):
     assert parse(answer).select_one(".filters [name=task]")["value"] == "shop.resize"
 
 
-@pytest.mark.long
 def test_a_page_with_an_error_reports_no_outage(browser, scene):
     scene.send("mail")
 

@@ -68,7 +68,6 @@ def test_a_filter_takes_a_short_name_and_suggests_the_nearest(scene, path):
             assert dead in client.get(link).text
 
 
-@pytest.mark.long
 def test_suggested_commands_reach_the_app_and_broker_of_the_dashboard(scene, tmp_path):
     shell, target = Shell(tmp_path), Target("tasks:app", "sqlite:///o'brien $HOME.db")
     shell.ok("enqueue", "tasks:app.fail", "--url", target.url)

@@ -138,7 +138,6 @@ def test_an_action_says_so_if_no_job_matches_any_more(scene):
         assert "Nothing was cancelled" in submit(client, question, sure=1).text
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("path", "button"), [("/jobs", "Cancel all"), ("/dead", "Drop all")])
 def test_a_filter_that_was_only_typed_is_applied_before_an_action_on_all(browser, scene, path, button):
     send(add_tasks(scene.app), "tagged", 7)

@@ -1,7 +1,5 @@
 """The colours of the timeline, and the labels of releases."""
 
-import pytest
-
 from dibs.dashboard.access import Access
 from dibs.dashboard.auth_middleware import Cookies
 from dibs.dashboard.site import Site
@@ -15,7 +13,6 @@ _ARE_ABOVE = """labels => labels.map(label =>
     label.getBoundingClientRect().bottom <= label.ownerSVGElement.getBoundingClientRect().top)"""
 
 
-@pytest.mark.long
 def test_each_outcome_has_its_own_colour_and_releases_are_named_above_the_bars(browser):
     shop = Shop()
     site = Site(shop, Access(), is_read_only=True, is_local=True, cookies=Cookies(), target=Target())

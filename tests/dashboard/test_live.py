@@ -41,7 +41,6 @@ def world(tmp_path: Path) -> Iterator[tuple[Dibs, dict[str, str]]]:
     app.close()
 
 
-@pytest.mark.everyday
 def test_what_workers_do_is_seen_without_a_reload(
     browser: Browser, world: tuple[Dibs, dict[str, str]], tmp_path: Path
 ) -> None:
@@ -247,7 +246,6 @@ def test_the_focus_returns_to_a_button_or_goes_to_its_result(browser, scene):
         expect(page.get_by_text("1 queued jobs deleted.")).to_be_focused()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("how", ["hover", "focus"])
 def test_nothing_moves_under_the_user_but_figures_change(browser, scene, how):
     scene.send("mail")

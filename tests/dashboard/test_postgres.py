@@ -13,8 +13,6 @@ from tests.conformance.asking import snapshot
 from tests.dashboard.serving import client_of, scrape
 from tests.support.waiting import job, receive, until
 
-pytestmark = pytest.mark.everyday
-
 PASSWORD = "hunter2"
 
 
@@ -46,7 +44,6 @@ def answer_of(client, path):
     return answers[-1].text
 
 
-@pytest.mark.long
 def test_the_pages_and_metrics_show_the_jobs_and_survive_a_restart(app, postgres_world):
     paths = [*(path for path in PAGES if path not in {"/job", "/flow", "/schedule"}), "/job?id=dead", "/find?q=task"]
 

@@ -102,7 +102,6 @@ def test_an_invalid_root_path_is_refused(root):
         below(root, None)
 
 
-@pytest.mark.long
 def test_the_command_serves_a_proxy(tmp_path):
     shell = Shell(tmp_path)
     shell.make_empty()

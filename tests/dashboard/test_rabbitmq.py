@@ -7,7 +7,6 @@ from pathlib import Path
 
 import httpx
 import pika
-import pytest
 from playwright.sync_api import Browser, expect
 
 from dibs import Dibs
@@ -23,10 +22,7 @@ from tests.support.waiting import until
 from tests.support.workers import Worker
 from tests.support.worlds_rabbitmq import RabbitWorld
 
-pytestmark = pytest.mark.everyday
 
-
-@pytest.mark.long
 def test_pages_show_what_workers_do_and_survive_the_server(
     browser: Browser, rabbit_node: Node, tmp_path: Path
 ) -> None:
@@ -94,7 +90,6 @@ def test_queues_are_shown_also_to_an_app_that_names_none(rabbit_node: Node) -> N
     stranger.close()
 
 
-@pytest.mark.long
 def test_without_a_ledger_queues_are_shown_and_it_is_said_why(browser: Browser, rabbit_node: Node) -> None:
     app = Dibs(f"{rabbit_node.url}?ledger=off", namespace="blind")
 
@@ -136,7 +131,6 @@ def test_during_an_alarm_pages_and_metrics_are_served(rabbit_node: Node) -> None
     assert 'dibs_queue_ready{queue="default"} 1' in pages["/metrics"].text
 
 
-@pytest.mark.long
 def test_of_letters_with_one_id_those_that_fit_the_filter_are_dropped(rabbit_node: Node) -> None:
     with closing(RabbitWorld(rabbit_node)) as world:
         broker = world.open()

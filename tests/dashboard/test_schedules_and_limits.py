@@ -18,10 +18,7 @@ from tests.support.stored_schedules import PAST, TICKS, record, store, store_eac
 from tests.support.waiting import until
 from tests.support.worlds import open_app
 
-pytestmark = pytest.mark.everyday("postgres")
 
-
-@pytest.mark.long
 def test_a_schedule_is_paused_run_and_removed(browser, scene):
     store_each_status(scene.app)
     store(scene.app, record(ODD, ticks=TICKS, job_error=ODD))
@@ -48,7 +45,6 @@ def test_a_schedule_is_paused_run_and_removed(browser, scene):
     assert (ODD in scene.app.schedules, len(scene.app.jobs().jobs)) == (False, 1)
 
 
-@pytest.mark.long
 def test_a_waiting_job_leads_to_its_limit_which_can_be_raised_and_reset(browser, scene):
     with closing(Shop(scene.app)) as shop, served(scene.app) as dashboard, eye(browser) as tab:
         task = scene.app.task(name="odd", limit=Limit(ODD, running=1).by("key"))(work)
@@ -72,7 +68,6 @@ def test_a_waiting_job_leads_to_its_limit_which_can_be_raised_and_reset(browser,
     assert scene.broker.gate.overrides() == {}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("restricted", [False, True])
 def test_a_restricted_dashboard_has_no_buttons_keys_or_arguments(browser, scene, restricted):
     store_each_status(scene.app)
@@ -101,7 +96,6 @@ def test_invalid_forms_and_a_read_only_dashboard_change_nothing(scene):
     assert (scene.broker.gate.overrides(), "daily" in scene.app.schedules) == ({}, True)
 
 
-@pytest.mark.long
 def test_ten_thousand_schedules_are_paged_searched_and_filtered(scene):
     def names(query):
         return re.findall(r'<tr data-key="(.*?)"', client.get(f"/schedules?{query}").text)
@@ -115,7 +109,6 @@ def test_ten_thousand_schedules_are_paged_searched_and_filtered(scene):
         until(lambda: names("status=paused") == ["user-7777"])
 
 
-@pytest.mark.everyday("rabbitmq")
 def test_only_declared_schedules_have_metrics(world):
     def measured():
         metrics = scrape(client)

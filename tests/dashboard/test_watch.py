@@ -219,7 +219,6 @@ def test_a_fault_of_a_page_is_logged_and_stops_nothing(caplog: pytest.LogCapture
     assert "page could not be rendered" in caplog.text
 
 
-@pytest.mark.long
 def test_a_page_that_stays_open_does_not_grow() -> None:
     looks = Looks()
 

@@ -5,8 +5,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 import dibs
 
 SCRIPT = """
@@ -22,7 +20,6 @@ with TestClient(dashboard(dibs.Dibs("memory://"), is_guarded=True)) as client:
 """
 
 
-@pytest.mark.long
 def test_pages_and_their_files_are_served_from_a_zip(tmp_path):
     archive = shutil.make_archive(tmp_path / "app", "zip", Path(dibs.__file__).parent.parent, "dibs")
 

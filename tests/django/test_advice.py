@@ -10,7 +10,6 @@ import pytest
 from dibs.text.commands import command
 
 
-@pytest.mark.long
 def test_a_suggested_command_works_where_the_first_was_typed(project):
     project.append("mysite/other.py", "from mysite.settings import *\nTASKS['mail'] = dict(backend)")
     chosen = ["--settings", "mysite.other", "--backend", "mail"]
@@ -26,7 +25,6 @@ def test_a_suggested_command_works_where_the_first_was_typed(project):
     assert " resume " not in project.manage("dibs", "doctor", *chosen, code=9)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "variable", "setting"),
     [

@@ -108,7 +108,6 @@ def test_the_tests_of_the_page_pass_and_its_task_can_be_called_directly(ported):
     assert "Ran 6 tests" in ported.manage("test", "shop")
 
 
-@pytest.mark.long
 def test_a_worker_calls_the_handlers_around_a_retry_and_a_wrong_annotation(ported):
     ported.append(
         "shop/tasks.py",
@@ -144,7 +143,6 @@ def test_a_worker_calls_the_handlers_around_a_retry_and_a_wrong_annotation(porte
     )
 
 
-@pytest.mark.long
 def test_the_script_copies_the_rows_of_beat_and_names_the_others(ported):
     ported.append("django_celery_beat/models.py", BEAT)
     ported.manage("migrate")

@@ -1,7 +1,5 @@
 """Checkpoints beside Django's transactions, and the manual's backfill."""
 
-import pytest
-
 from tests.docs.reader import DOCS, blocks
 
 TASKS = """
@@ -107,7 +105,6 @@ def test_a_save_is_refused_only_inside_a_block_that_the_run_has_opened(project):
     assert "Ran 12 tests" in project.manage("test", "shop.test_saves")
 
 
-@pytest.mark.long
 def test_a_block_that_an_earlier_job_left_open_refuses_no_save(project):
     project.append("shop/tasks.py", TASKS)
     project.manage("migrate", "--run-syncdb")

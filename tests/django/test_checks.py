@@ -36,7 +36,6 @@ def test_a_followed_database_without_autocommit_gets_a_warning(project):
     assert re.findall(r"\(dibs.W009\) TASKS\['(\w+)'\]", project.manage("check")) == ["manual"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("zone", "lines"), [("Europe/London", ["4", "5"]), ("Etc/UTC", [])])
 def test_a_cron_without_a_zone_gets_a_warning_under_another_time_zone(project, zone, lines):
     project.configure(f"TIME_ZONE = {zone!r}")
@@ -55,7 +54,6 @@ def test_a_cron_without_a_zone_gets_a_warning_under_another_time_zone(project, z
     assert sorted(re.findall(r"\(dibs.W007\) .*rules.py:(\d+)", project.manage("check"))) == lines
 
 
-@pytest.mark.long
 def test_schedules_that_a_worker_does_not_import_get_a_warning(project):
     for name in ("jobs", "views", "parts/nightly", "test_jobs"):
         project.append(f"shop/{name}.py", SCHEDULED)
@@ -100,7 +98,6 @@ def test_a_backend_whose_jobs_can_start_before_a_request_commits_is_reported(pro
     assert "Set 'on_commit': 'last' in TASKS['first']['OPTIONS']." in checked
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "is_reported"),
     [

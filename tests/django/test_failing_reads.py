@@ -8,8 +8,6 @@ from tests.django.conftest import use_postgres
 from tests.support.pgbouncer import PgBouncer
 from tests.support.proxy import Proxy
 
-pytestmark = pytest.mark.everyday
-
 START = """
 from contextlib import suppress
 from shop.disturbances import *
@@ -38,7 +36,6 @@ def test_a_transaction_commits_after_a_read_has_failed(run):
     assert seen == [*["BrokerBusy, kept"] * 4, "requested, kept", "cancelled"]
 
 
-@pytest.mark.long
 def test_reads_under_a_role_without_rights_see_the_transactions_jobs_and_keep_the_role(run):
     seen = run("""
         app.use()
@@ -56,7 +53,6 @@ def test_reads_under_a_role_without_rights_see_the_transactions_jobs_and_keep_th
     assert seen == ["2", "ready", "ready", "2", "[]", "[]", "[]", "requested", role, "ready", role]
 
 
-@pytest.mark.long
 def test_reads_under_a_role_without_rights_return_to_the_role_that_django_assumes(run, project, postgres_world):
     with postgres_world.node.role("NOINHERIT IN ROLE app, pg_monitor") as user:
         name, password = user.split(":")
@@ -77,7 +73,6 @@ def test_reads_under_a_role_without_rights_return_to_the_role_that_django_assume
     assert seen == ["ready", "pg_monitor"]
 
 
-@pytest.mark.long
 def test_a_session_that_cannot_reach_a_role_with_rights_reads_on_a_second_connection(run, postgres_world):
     seen = run("""
         connection.close()
@@ -119,7 +114,6 @@ def test_an_interrupted_read_is_cancelled_and_its_transaction_commits(run):
     assert run(INTERRUPTIONS) == ["KeyboardInterrupt, kept", "TimeoutError, kept"]
 
 
-@pytest.mark.long
 def test_it_is_also_cancelled_through_a_pooler(run, project, postgres_world):
     with PgBouncer(postgres_world.node.port, default_pool_size=4) as pooler:
         use_postgres(project, postgres_world, pooler.port)
@@ -127,7 +121,6 @@ def test_it_is_also_cancelled_through_a_pooler(run, project, postgres_world):
         assert run(INTERRUPTIONS) == ["KeyboardInterrupt, kept", "TimeoutError, kept"]
 
 
-@pytest.mark.long
 def test_a_read_that_outlasts_a_timeout_of_the_role_or_of_dibs_keeps_the_transaction(run):
     seen = run("""
         seen.append(request(job.cancel, "dibs_notes", first="SET LOCAL statement_timeout = '2s'"))
@@ -148,7 +141,6 @@ def test_a_lost_connection_raises_djangos_error_also_from_a_read_that_dibs_can_d
     assert seen == [*["OperationalError, lost"] * 3, "ready"]
 
 
-@pytest.mark.long
 def test_a_read_keeps_no_lock_and_needs_no_right_to_write(run, postgres_world):
     postgres_world.open().queues()
     postgres_world.sql("GRANT USAGE ON SCHEMA dibs TO PUBLIC; GRANT SELECT ON ALL TABLES IN SCHEMA dibs TO PUBLIC")
@@ -163,7 +155,6 @@ def test_a_read_keeps_no_lock_and_needs_no_right_to_write(run, postgres_world):
     assert seen == ["ready", "1"]
 
 
-@pytest.mark.long
 def test_a_read_upgrades_an_older_schema_and_creates_a_dropped_one_again(run):
     seen = run("""
         app.use()

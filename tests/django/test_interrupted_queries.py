@@ -8,8 +8,6 @@ from dibs import Dibs
 from tests.support.pgbouncer import PgBouncer
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
-
 SLEEPING = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep'"
 TASKS = """
 from asgiref.sync import sync_to_async

@@ -5,8 +5,6 @@ import pytest
 from tests.support.pgbouncer import PgBouncer
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.everyday]
-
 BACKEND = """
 from pathlib import Path
 from django.db.backends.postgresql import base
@@ -29,7 +27,6 @@ def site(project, postgres_world):
     return project
 
 
-@pytest.mark.long
 def test_a_backend_supplies_the_login_each_time(site, postgres_world):
     with postgres_world.node.role("IN ROLE app") as login:
         role, token = login.partition(":")[0], site.directory / "tokens/token"
@@ -48,7 +45,6 @@ def test_a_backend_supplies_the_login_each_time(site, postgres_world):
         assert "default" in site.manage("dibs", "queues")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("mode", ["session", "transaction"])
 def test_an_assumed_role_owns_the_tables_also_through_a_pooler(site, postgres_world, mode):
     owner = f"{postgres_world.database} owner"
@@ -64,7 +60,6 @@ def test_an_assumed_role_owns_the_tables_also_through_a_pooler(site, postgres_wo
     assert postgres_world.sql("SELECT result FROM dibs.dibs_jobs") == [(b"8",)]
 
 
-@pytest.mark.long
 def test_a_role_that_may_not_create_a_schema_is_warned_and_can_name_its_own(site, postgres_world):
     postgres_world.sql(f"ALTER DATABASE {postgres_world.database} OWNER TO postgres")
     postgres_world.sql("CREATE SCHEMA shop AUTHORIZATION app")
@@ -80,7 +75,6 @@ def test_a_role_that_may_not_create_a_schema_is_warned_and_can_name_its_own(site
     assert postgres_world.sql("SELECT count(*) FROM shop.dibs_jobs") == [(1,)]
 
 
-@pytest.mark.long
 def test_the_advice_for_a_refused_login_names_the_database(site):
     site.configure("database.update(USER='nobody', PASSWORD='hunter2')")
 
@@ -103,7 +97,6 @@ def test_the_options_of_a_postgresql_url_need_the_option_database(project):
     assert "'schema' needs 'database'" in project.manage("check", code=1)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_fetched", [False, True])
 def test_only_a_backend_that_fetches_its_login_delays_the_takeover(site, postgres_world, is_fetched):
     if is_fetched:

@@ -7,8 +7,6 @@ from tests.django.conftest import use_postgres
 from tests.support.pgbouncer import PgBouncer
 from tests.support.proxy import Proxy
 
-pytestmark = pytest.mark.everyday
-
 FINDER = """
 import os
 from django.db.backends.postgresql import base
@@ -19,7 +17,6 @@ class DatabaseWrapper(base.DatabaseWrapper):
 """
 
 
-@pytest.mark.long
 def test_a_request_opens_no_connection_of_dibs_even_after_its_commit(project, postgres_world):
     postgres_world.open().queues()
     with Proxy(postgres_world.node.port) as proxy:
@@ -38,7 +35,6 @@ def test_a_request_opens_no_connection_of_dibs_even_after_its_commit(project, po
     assert {queue.name: queue.ready for queue in postgres_world.open().queues()} == {"default": 2, "mail.bulk": 1}
 
 
-@pytest.mark.long
 def test_a_request_reads_jobs_and_schedules_on_its_own_connection(project, postgres_world):
     postgres_world.open().declare([Queue(name="default")])
     with Proxy(postgres_world.node.port) as proxy:
@@ -61,7 +57,6 @@ def test_a_request_reads_jobs_and_schedules_on_its_own_connection(project, postg
     assert [queue.ready for queue in postgres_world.open().queues()] == [1]
 
 
-@pytest.mark.long
 def test_each_promised_call_needs_no_other_connection_if_the_backend_supplies_the_address(project, postgres_world):
     postgres_world.open().queues()
     with Proxy(postgres_world.node.port) as proxy:
@@ -98,7 +93,6 @@ def test_each_promised_call_needs_no_other_connection_if_the_backend_supplies_th
         assert proxy.accepted == 1
 
 
-@pytest.mark.long
 @pytest.mark.postgres
 def test_a_cancel_at_a_stricter_level_does_not_wait_for_the_full_pool(project, postgres_world):
     with PgBouncer(postgres_world.node.port, default_pool_size=1) as pooler:
@@ -137,7 +131,6 @@ def test_nothing_is_written_after_a_failed_statement_has_undone_the_transaction(
     assert seen == "ready ready"
 
 
-@pytest.mark.long
 def test_a_request_reads_while_another_thread_waits_for_its_write_lock(project):
     project.configure('backend["OPTIONS"] = {"database": "default"}')
     project.manage("migrate", "--run-syncdb")
@@ -164,7 +157,6 @@ def test_a_request_reads_while_another_thread_waits_for_its_write_lock(project):
     assert seen == "['ready', 'requested', [], True] cancelled cancelled"
 
 
-@pytest.mark.long
 def test_a_request_that_holds_the_write_lock_does_not_wait_to_declare_a_queue(project):
     project.configure('backend["OPTIONS"] = {"database": "default"}')
     project.manage("migrate", "--run-syncdb")

@@ -4,10 +4,7 @@ import pytest
 
 from tests.django.conftest import use_postgres
 
-pytestmark = pytest.mark.everyday
 
-
-@pytest.mark.long
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
 def test_the_job_after_a_raw_begin_commits_its_writes(project, database, request):
     if database == "postgres":

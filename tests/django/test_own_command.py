@@ -57,7 +57,6 @@ def busy(project):
         os.kill(worker, signal.SIGKILL)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("send", "number"), [(os.kill, signal.SIGTERM), (os.killpg, signal.SIGINT), (os.kill, signal.SIGKILL)]
 )
@@ -86,7 +85,6 @@ def test_a_second_signal_to_the_parent_ends_the_grace_period(project, busy):
     assert not is_running(worker)
 
 
-@pytest.mark.long
 def test_the_command_of_the_manual_becomes_the_worker(project):
     (code,) = [block.code for block in blocks((DOCS / "reference/django.md").read_text()) if COMMAND in block.code]
     project.append("shop/tasks.py", "@app.task\ndef warm_cache():\n    print('cache is warm')")

@@ -41,7 +41,6 @@ def test_dibs_connects_as_django_does(database, conninfo):
     assert url_options.for_libpq(address) == conninfo_to_dict(conninfo)
 
 
-@pytest.mark.long
 def test_jobs_are_part_of_the_transaction_and_other_writes_follow_it(site):
     found = site.shell("""
         from asgiref.sync import async_to_sync
@@ -89,7 +88,6 @@ def test_a_worker_runs_the_jobs(site, postgres_world):
     assert postgres_world.open().ledger.job(job_id).status == "done"
 
 
-@pytest.mark.long
 def test_a_cancel_by_filter_finds_the_jobs_of_its_own_transaction(site):
     found = site.shell("""
         double.enqueue(1).cancel()
@@ -102,7 +100,6 @@ def test_a_cancel_by_filter_finds_the_jobs_of_its_own_transaction(site):
     assert found == "1 cancelled"
 
 
-@pytest.mark.long
 def test_a_test_run_uses_memory_or_the_test_database_and_drops_it(site, postgres_world):
     site.configure("database['USER'] = 'postgres'")
     site.append(
@@ -138,7 +135,6 @@ def test_a_test_run_uses_memory_or_the_test_database_and_drops_it(site, postgres
     assert postgres_world.sql("SELECT to_regnamespace('dibs')") == [(None,)]
 
 
-@pytest.mark.long
 def test_an_error_report_hides_the_password(project):
     project.env["DIBS_URL"] = f"postgresql:///shop?password=hunter-two&host={project.elsewhere}"
     project.configure("import os\nbackend['OPTIONS'] = {'url': os.environ['DIBS_URL'], 'handover_timeout': 0.01}")

@@ -40,7 +40,6 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     assert all("._has_priority" in line for line in exempt)
 
 
-@pytest.mark.long
 def test_a_worker_in_another_directory_finds_the_file_and_the_tasks(project):
     (project.elsewhere / "shop.py").write_text("raise SystemExit")
     project.append("mysite/tasks.py", "import celery_is_not_installed")
@@ -61,7 +60,6 @@ def test_a_worker_in_another_directory_finds_the_file_and_the_tasks(project):
     assert (project.directory / "dibs.db").exists()
 
 
-@pytest.mark.long
 def test_a_test_run_never_touches_the_real_queue(project):
     project.configure("database['TEST'] = {'NAME': 'test.db'}")
     project.append("shop/tasks.py", "double.enqueue(1)")
@@ -159,7 +157,6 @@ def test_error_reports_hide_the_password(project):
     assert found == "[True, False, False]"
 
 
-@pytest.mark.long
 def test_the_dashboard_acts_on_another_backend_in_the_file_of_atomic_requests(project):
     project.configure("""
         INSTALLED_APPS += ["django.contrib.auth", "django.contrib.contenttypes", "django.contrib.sessions"]
@@ -194,7 +191,6 @@ def test_the_dashboard_acts_on_another_backend_in_the_file_of_atomic_requests(pr
     assert found == "/accounts/login/?next=/a/b/ /a/b/?did=pause&n=1 [True] ada True 127.0.0.1"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("runner", ["pytest", "unittest"])
 def test_a_runner_that_does_not_know_django_never_touches_the_real_queue(project, runner):
     project.env = {"DJANGO_SETTINGS_MODULE": "mysite.settings", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}

@@ -19,7 +19,6 @@ def test_the_option_keep_dead_reaches_the_app(project):
     assert project.shell("from dibs.client.state import state_of; print(state_of(app).keep_dead)") == "86400.0"
 
 
-@pytest.mark.long
 def test_the_settings_can_add_hooks_before_the_options_exist(project):
     project.configure("""
         from django.conf import settings as lazy
@@ -42,7 +41,6 @@ def test_the_settings_can_add_hooks_before_the_options_exist(project):
     assert found == "jobs.db n 3 True [{'tenant': 'acme'}]"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("order", "code"), [(1, 0), (-1, 1)])
 def test_a_queue_in_the_settings_needs_the_options_before_it(project, order, code):
     project.configure("\n".join([OPTIONS, "from dibs.django import app\napp.queue('mail')"][::order]))
@@ -50,7 +48,6 @@ def test_a_queue_in_the_settings_needs_the_options_before_it(project, order, cod
     assert project.manage("check", code=code).count("dibs.E003") == code
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("change", ["", "if django.VERSION < (6,): del backend['BACKEND']"])
 def test_dibs_works_beside_the_backport(project, change):
     project.configure(f"INSTALLED_APPS.append('django_tasks')\n{OPTIONS}\n{change}")

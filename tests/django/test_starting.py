@@ -47,8 +47,7 @@ def classy(project):
     return project
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("option", ["--preload", pytest.param("--reload", marks=pytest.mark.long)])
+@pytest.mark.parametrize("option", ["--preload", "--reload"])
 def test_commands_use_the_class_of_django_configurations(classy, option):
     classy.manage("dibs", "enqueue", "zone", "--configuration=Live")
 
@@ -57,20 +56,17 @@ def test_commands_use_the_class_of_django_configurations(classy, option):
     classy.wait_for("zone is UTC")
 
 
-@pytest.mark.long
 def test_an_embedded_worker_uses_the_class_of_django_configurations(classy):
     assert classy.shell("with app.worker(): print(double.enqueue(2).result(timeout=60))") == "4"
 
 
-@pytest.mark.long
 def test_the_variable_of_django_configurations_alone_changes_nothing(project):
     project.env["DJANGO_CONFIGURATION"] = "Dev"
 
     project.manage("dibs", "enqueue", "double", "2")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("module", ["shop/models.py", pytest.param("shop/tasks.py", marks=pytest.mark.long)])
+@pytest.mark.parametrize("module", ["shop/models.py", "shop/tasks.py"])
 def test_a_line_that_executors_lack_is_given_its_place(project, module):
     prepend(project, "manage.py", ALIAS)
     project.append(module, "import Driver")
@@ -82,7 +78,6 @@ def test_a_line_that_executors_lack_is_given_its_place(project, module):
     project.manage("dibs", "worker", "-p", "1", "--burst")
 
 
-@pytest.mark.long
 def test_a_job_that_lacks_a_line_of_manage_py_logs_its_place(project):
     prepend(project, "manage.py", ALIAS)
     project.append("shop/tasks.py", "@app.task\ndef late(): import Driver")
@@ -106,14 +101,12 @@ def test_a_command_without_manage_py_is_pointed_to_it(project, words, settings):
     assert bare(project, words, **{"DJANGO_SETTINGS_MODULE": settings} if settings else {}).endswith(USE_MANAGE)
 
 
-@pytest.mark.long
 def test_a_worker_that_starts_without_djangos_setup_warns(project):
     said = bare(project, "worker dibs.django:app -p 1 --burst", code=0, DJANGO_SETTINGS_MODULE="mysite.settings")
 
     assert USE_MANAGE in said
 
 
-@pytest.mark.long
 def test_the_advice_for_gevent_works(project):
     patch = "from gevent import monkey; monkey.patch_all({})"
     prepend(project, "manage.py", patch.format(""))

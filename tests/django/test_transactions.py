@@ -9,8 +9,6 @@ import pytest
 from dibs.brokers.contract import Broker
 from dibs.client.deferred import DeferredBroker
 
-pytestmark = pytest.mark.everyday("postgres")
-
 SHARED = "backend['OPTIONS'] = {'database': 'default'}\ndatabase['OPTIONS'] = {'transaction_mode': 'IMMEDIATE'}"
 ON_COMMIT = "backend['OPTIONS'] = {'on_commit': True}"
 BEFORE = {
@@ -56,7 +54,6 @@ def test_every_write_follows_the_commit(project, world):
     assert write_everything(project, is_async=False) == [ANSWERS, BEFORE, ANSWERS]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("settings", "is_async"), [(SHARED, False), (SHARED, True), (ON_COMMIT, True)])
 def test_so_do_the_async_forms_and_the_writes_to_a_shared_file(project, settings, is_async):
     project.configure(settings)
@@ -97,7 +94,6 @@ def test_an_early_retry_follows_the_commit(project):
     assert ast.literal_eval(found) == [1, "delayed", 1, "ready"]
 
 
-@pytest.mark.long
 def test_the_end_of_a_pause_and_a_cancel_by_filter_follow_the_commit(project):
     project.configure(SHARED)
 
@@ -119,7 +115,6 @@ def test_the_end_of_a_pause_and_a_cancel_by_filter_follow_the_commit(project):
     assert ast.literal_eval(found) == [1, 1, "delayed", 1, 1, "cancelled", 0]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("settings", [SHARED, ON_COMMIT])
 def test_the_first_transaction_can_use_what_it_has_written(project, settings):
     project.configure(settings)
@@ -148,7 +143,6 @@ def test_the_first_transaction_can_use_what_it_has_written(project, settings):
     assert found == "['kept'] [2]"
 
 
-@pytest.mark.long
 def test_a_failing_callback_loses_no_later_write(project):
     project.configure(ON_COMMIT)
 
@@ -192,7 +186,6 @@ def test_an_outage_after_the_commit_is_waited_for_once_and_names_each_lost_write
     assert found == "1 ['first', 'second', 'pause default', 'audit pause']"
 
 
-@pytest.mark.long
 def test_the_transaction_of_a_test_case_delays_only_enqueues(project):
     project.configure(ON_COMMIT)
     project.append(
@@ -215,7 +208,6 @@ def test_the_transaction_of_a_test_case_delays_only_enqueues(project):
     assert "Ran 1 test" in project.manage("test", "shop.test_writes")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("settings", [SHARED, ON_COMMIT])
 def test_reading_a_job_before_the_commit_names_the_transaction(project, settings):
     project.configure(settings)

@@ -1,21 +1,15 @@
-"""The examples of the README and of every page of the manual. `reader.py` has the rules."""
+"""The examples of every page of the manual. `reader.py` has the rules."""
 
 import re
 
 import pytest
 
-from tests.docs.reader import PAGES, Reader, blocks, missing, name_of
+from tests.docs.reader import MANUAL, PAGES, Reader, blocks, missing, name_of
 
-WITH_EXAMPLES = [page for page in PAGES if any(block.is_example for block in blocks(page.read_text()))]
-
-
-def case_of(page):
-    is_nightly = name_of(page).startswith(("docs/recipes/", "docs/reference/"))
-    return pytest.param(page, id=name_of(page), marks=[pytest.mark.long] if is_nightly else [])
+WITH_EXAMPLES = [page for page in MANUAL if any(block.is_example for block in blocks(page.read_text()))]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("page", [case_of(page) for page in WITH_EXAMPLES])
+@pytest.mark.parametrize("page", WITH_EXAMPLES, ids=name_of)
 def test_the_examples_of_a_page_run_and_print_what_it_shows(page, tmp_path):
     assert Reader(tmp_path).follow(page.read_text()) == []
 

@@ -14,8 +14,6 @@ from dibs import Dibs
 from tests.docs.reader import DOCS, Reader, blocks
 from tests.support.waiting import TIMEOUT
 
-pytestmark = pytest.mark.slow
-
 PAGE = (DOCS / "web" / "fastapi.md").read_text()
 #: Added to the guide's test.
 SHARING = """
@@ -79,9 +77,7 @@ def reader(tmp_path, postgres_world, billing):
     return made
 
 
-@pytest.mark.parametrize(
-    "plugin", [pytest.param("anyio", marks=pytest.mark.everyday), pytest.param("asyncio", marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("plugin", ["anyio", "asyncio"])
 def test_the_test_passes_and_leaves_no_row(reader, postgres_world, plugin):
     file = reader.directory / "test_orders.py"
     file.write_text(file.read_text() + SHARING)
@@ -93,7 +89,6 @@ def test_the_test_passes_and_leaves_no_row(reader, postgres_world, plugin):
     assert postgres_world.sql("SELECT count(*), to_regnamespace('dibs') FROM orders") == [(0, None)]
 
 
-@pytest.mark.long
 def test_with_drain_the_report_names_adrain(reader):
     file = reader.directory / "test_orders.py"
     test = file.read_text().partition("await dibs_sandbox.adrain()")[0] + "dibs_sandbox.drain()\n"
@@ -104,7 +99,6 @@ def test_with_drain_the_report_names_adrain(reader):
     assert "await adrain()" in output.partition("jobs failed in passing tests")[2]
 
 
-@pytest.mark.long
 def test_a_request_stores_an_order_and_the_worker_sends_its_invoice(reader, postgres_world, billing):
     command = [*re.search(r"(?m)^uvicorn orders.*", PAGE)[0].split(), "--port", "0"]
     with subprocess.Popen(

@@ -31,8 +31,6 @@ def clone(tmp_path, environment):
     return reader
 
 
-@pytest.mark.long
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["pip wheel", "git+file"])
 def test_the_first_example_of_the_readme_runs_after_installing(way, clone, environment, tmp_path):
     [lines] = [block.code for block in blocks((DOCS / "start" / "install.md").read_text()) if way in block.code]
@@ -51,7 +49,6 @@ def test_the_first_example_of_the_readme_runs_after_installing(way, clone, envir
     assert "already satisfied: starlette" in user.run("sh", "-c", suggested)
 
 
-@pytest.mark.slow
 def test_the_help_of_an_installed_dibs_leads_to_the_whole_manual(clone, environment):
     (clone.directory / "docs" / "_build").mkdir()
     (clone.directory / "docs" / "_build" / "copy.md").touch()
@@ -65,8 +62,6 @@ def test_the_help_of_an_installed_dibs_leads_to_the_whole_manual(clone, environm
     assert sorted(folder.rglob("*.md")) == [folder / page.relative_to(DOCS) for page in MANUAL]
 
 
-@pytest.mark.long
-@pytest.mark.slow
 def test_every_example_of_the_readme_runs_where_its_first_commands_leave_the_reader(clone):
     readme = (ROOT / "README.md").read_text()
     install, test, *_ = [block.code for block in blocks(readme) if block.language == "sh"]

@@ -15,8 +15,6 @@ from tests.django.conftest import Project
 from tests.docs.reader import DOCS, blocks
 from tests.support.postgres_node import programs
 
-pytestmark = pytest.mark.everyday
-
 
 def example(word):
     text = "".join((DOCS / folder / "postgresql.md").read_text() for folder in ("production", "reference"))
@@ -24,7 +22,6 @@ def example(word):
     return code
 
 
-@pytest.mark.long
 @pytest.mark.filterwarnings("ignore:Did not recognize type")
 @pytest.mark.parametrize(("driver", "schema"), [("psycopg", "dibs"), ("psycopg2", "public")])
 def test_alembic_creates_the_schema_and_does_not_drop_it(postgres_world, tmp_path, capsys, driver, schema):
@@ -80,8 +77,6 @@ def test_the_setting_keeps_private_arguments_out_of_the_servers_log(postgres_wor
     assert not is_logged("5500-0004")
 
 
-@pytest.mark.long
-@pytest.mark.slow
 def test_each_job_runs_in_the_schema_of_its_tenant(postgres_world, tmp_path):
     with Project(tmp_path) as site:
         site.configure(f"""

@@ -42,7 +42,7 @@ def of_pgbouncer(_):
 
 @pytest.mark.parametrize("read", [of_rabbitmq, of_postgresql, of_pgbouncer])
 def test_each_setting_is_documented(read, tmp_path):
-    section = (ROOT / "CONTRIBUTING.md").read_text().partition("### Settings that only serve the tests")[2]
+    section = (ROOT / "tests/README.md").read_text().partition("### Settings that only serve the tests")[2]
     guides = "".join((DOCS / "production" / page).read_text() for page in ("postgresql.md", "rabbitmq.md"))
     text = guides + section.partition("\n#")[0]
     named = set(re.findall(r"[`{]([\w.+*]+)", text))

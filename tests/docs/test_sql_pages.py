@@ -75,7 +75,6 @@ def test_the_index_follows_the_changes_of_a_role_without_rights(postgres_world, 
         ]
 
 
-@pytest.mark.everyday
 def test_a_role_that_fires_the_trigger_can_do_nothing_else(postgres_world):
     world = postgres_world
     world.open().queues()
@@ -98,7 +97,6 @@ def test_a_role_that_fires_the_trigger_can_do_nothing_else(postgres_world):
     assert world.sql("SELECT task FROM dibs.dibs_jobs") == [("search.reindex",)]
 
 
-@pytest.mark.everyday
 def test_the_functions_lend_no_right_to_a_role_that_may_use_the_schema(postgres_world):
     world = postgres_world
     world.open().queues()

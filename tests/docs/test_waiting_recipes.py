@@ -10,8 +10,6 @@ from tests.docs.reader import DOCS, blocks
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker
 
-pytestmark = pytest.mark.long
-
 #: Added to a recipe. `follow` makes a flow, and `hold` delays the end of the awaited job's run.
 ADDITIONS = """
 import contextlib, pathlib, time
@@ -86,7 +84,6 @@ def test_an_approval_ships_the_order_once(start, tmp_path, is_in_flow, is_during
 
 
 @pytest.mark.parametrize("is_in_flow", [False, True], ids=["alone", "flow"])
-@pytest.mark.long
 def test_a_job_without_retries_waits_for_an_existing_one(start, tmp_path, is_in_flow):
     recipe = start("reference/flows.md", "announcing")
     (held := tmp_path / "held").touch()

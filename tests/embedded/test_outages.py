@@ -5,10 +5,7 @@ import pytest
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT
 
-pytestmark = [pytest.mark.slow, pytest.mark.everyday]
 
-
-@pytest.mark.long
 @pytest.mark.rabbitmq
 def test_the_block_runs_during_an_outage_and_the_worker_starts_after_it(project, rabbit_node):
     with Proxy(rabbit_node.port) as proxy:

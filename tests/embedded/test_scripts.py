@@ -10,8 +10,6 @@ from dibs import AppNotFound, BadOption, Dibs
 from tests.embedded.conftest import JOBS
 from tests.support.waiting import TIMEOUT, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.everyday]
-
 RUN_ONE = """
     with app.worker():
         print("ran", supervisor_pid.enqueue().result())
@@ -24,7 +22,6 @@ HOLD = """
 app = Dibs()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("file", "command"),
     [("bin/my-script.py", "bin/my-script.py"), ("shop/run.py", "shop/run.py"), ("shop/__main__.py", "-mshop")],
@@ -166,7 +163,6 @@ def test_the_job_of_a_killed_host_runs_again_at_no_cost(shared_world, project):
     assert project.log.count("holding attempt=1") == 2
 
 
-@pytest.mark.long
 def test_a_killed_supervisor_is_restarted(project):
     code = project.run("""
         with app.worker():

@@ -14,8 +14,6 @@ from tests.embedded.conftest import JOBS
 from tests.support.waiting import TIMEOUT, job, until
 from tests.support.workers import ROOT, is_alive
 
-pytestmark = pytest.mark.slow
-
 PAGE = (ROOT / "docs/web/embedded-worker.md").read_text()
 FILES = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", PAGE, re.DOTALL))
 VIEW = "@{}.get('/')\ndef index(): return [greet.enqueue('Ada').result()]"
@@ -35,7 +33,6 @@ def get(listener):
     return httpx.get(f"http://127.0.0.1:{listener.getsockname()[1]}", timeout=TIMEOUT, trust_env=False).json()
 
 
-@pytest.mark.long
 def test_uvicorn_reloads_the_worker_with_the_code(project, listener):
     project.write("web.py", FILES["web.py"], VIEW.format("api"))
     server = serve(project, listener, "uvicorn web:api --fd {} --reload")
@@ -53,7 +50,6 @@ def test_uvicorn_reloads_the_worker_with_the_code(project, listener):
     assert not project.has_worker()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "greeting"),
     [
@@ -118,7 +114,6 @@ def site(project):
         project.write("release", "")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "command",
     [
@@ -141,7 +136,6 @@ def test_a_recycled_server_process_does_not_wait_for_its_job(project, listener, 
     assert project.log.count("holding") == 1
 
 
-@pytest.mark.long
 def test_a_worker_that_cannot_start_stops_gunicorn_only_at_its_boot(project, listener, site):
     project.write("release", "")
     project.write("jobs.py", JOBS, "@app.on_start\ndef connect(): assert not os.path.exists('down')")
@@ -173,7 +167,6 @@ def test_a_server_that_stops_waits_for_its_job(project, listener, site):
     assert site.job("held").status() == "done"
 
 
-@pytest.mark.long
 def test_a_worker_that_cannot_start_in_a_replaced_process_does_not_stop_uvicorn(project, listener, site):
     project.write("release", "")
     project.write("jobs.py", JOBS, "@app.on_start\ndef connect(): assert not os.path.exists('down')")

@@ -9,8 +9,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from examples import stdlib_census
 from tests.support.workers import ROOT
 from tests.support.worlds import World
@@ -28,8 +26,6 @@ def census(*arguments: str, env: dict[str, str]) -> subprocess.CompletedProcess[
     )
 
 
-@pytest.mark.long
-@pytest.mark.repeats
 def test_workers_find_what_one_process_finds(shared_world: World) -> None:
     ran = census("--limit", "30", env={"DIBS_URL": shared_world.url})
 

@@ -3,8 +3,6 @@
 import re
 from contextlib import closing
 
-import pytest
-
 from dibs import Dibs
 from tests.docs.reader import DOCS, Reader
 from tests.support.waiting import until
@@ -15,8 +13,6 @@ def dots(worker):
     return [int(dot) for dot in re.findall(r" dot (\d+)$", worker.log, re.MULTILINE)]
 
 
-@pytest.mark.long
-@pytest.mark.slow
 def test_a_job_that_is_killed_at_the_fifth_dot_goes_on_from_there(tmp_path):
     reader = Reader(tmp_path)
     url = reader.environment["DIBS_URL"]

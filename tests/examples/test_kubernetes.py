@@ -3,7 +3,6 @@
 import json
 import subprocess
 
-import pytest
 import yaml
 
 from tests.support.workers import ROOT
@@ -18,7 +17,6 @@ def test_a_pod_that_is_removed_has_an_hour_to_finish_its_jobs():
     assert 3600 <= int(command[command.index("--grace") + 1]) < pod["terminationGracePeriodSeconds"]
 
 
-@pytest.mark.programs
 def test_the_scaler_asks_for_one_replica_per_busy_pod(tmp_path):
     (trigger,) = (one for one in SCALER["spec"]["triggers"] if one["metricType"] == "AverageValue")
 

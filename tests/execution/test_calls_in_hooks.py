@@ -12,8 +12,6 @@ from dibs.model import arguments
 from dibs.model.message import Message
 from tests.docs.reader import DOCS, blocks
 
-pytestmark = pytest.mark.core
-
 DAY = dt.date(2026, 1, 2)
 
 

@@ -35,8 +35,6 @@ from dibs.model.headers import CHECKPOINT
 from dibs.model.message import now_ms, without_headers
 from tests.support.running import job_of, run
 
-pytestmark = pytest.mark.core
-
 
 @dataclass(frozen=True)
 class Place:

@@ -21,8 +21,6 @@ from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.execution import drain
 from dibs.model.message import Delivery
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture(params=["memory", "sqlite"])
 def app(request: pytest.FixtureRequest) -> Iterator[Dibs]:

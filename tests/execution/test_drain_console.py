@@ -31,7 +31,6 @@ def at_terminal(code):
     return shown.decode()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("code", "count"),
     [

@@ -14,7 +14,6 @@ from dibs.model.tracebacks import CLASS_LINE, error_class, gist, last_class, rai
 from dibs.outcome import ERROR_BYTES, clip_error
 from dibs.testing import Sandbox
 
-pytestmark = pytest.mark.core
 CLOSED = "ConnectionError: closed"
 #: A traceback shows this class without its module.
 Scripted = type("Scripted", (Exception,), {"__module__": "__main__"})
@@ -155,7 +154,6 @@ def test_a_retry_without_from_keeps_its_class_and_its_summary_names_what_it_hand
         assert (error_class(stored), gist(stored)) == ("dibs.outcome.Retry", f"Retry, from {CLOSED}")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("has_hook", [False, True])
 @pytest.mark.parametrize("function", [explicit, coroutine, suppressed])
 def test_each_report_of_a_dead_job_names_the_original_error(function, has_hook):

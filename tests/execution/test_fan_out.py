@@ -32,8 +32,6 @@ from dibs.model.keys import KEYS, read_keys
 from dibs.testing import Sandbox
 from dibs.worker.supervisor.cancelling import final
 
-pytestmark = pytest.mark.core
-
 
 @dataclasses.dataclass
 class Box:
@@ -291,7 +289,6 @@ def test_a_child_that_needs_a_covered_key_is_refused(app, echo, options, way):
             refused.result(0)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("still_covers", "status"), [(False, "done"), (True, "dead")])
 def test_a_limit_moves_to_delayed_children_in_the_sandbox(app, still_covers, status):
     limit = Limit("shops", running=1, covers_children=True)

@@ -6,8 +6,6 @@ from dibs import Bury, Dibs, Retry, current_job
 from dibs.outcome import RetryIn
 from dibs.testing import Sandbox
 
-pytestmark = pytest.mark.core
-
 
 @pytest.mark.parametrize("retries", [0, 1])
 @pytest.mark.parametrize("kind", [IndexError, KeyError, ValueError, Retry, Bury])

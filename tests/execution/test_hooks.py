@@ -27,8 +27,6 @@ from dibs.app import make_runner
 from dibs.model.options import Options, Policy
 from tests.support.waiting import job
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def app():

@@ -14,8 +14,6 @@ from dibs import BadTask, Dibs
 from dibs.execution.lifespan import Lifespan, finish
 from tests.support.ids import stable
 
-pytestmark = pytest.mark.core
-
 Log = list[str]
 
 

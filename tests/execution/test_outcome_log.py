@@ -9,8 +9,6 @@ from django.utils.log import AdminEmailHandler
 from dibs import Backoff, Dibs, Retry
 from dibs.model.message import Message
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def app():

@@ -32,8 +32,6 @@ from dibs.model.message import now_ms
 from dibs.model.tracebacks import raised_in
 from dibs.outcome import ERROR_BYTES, RESULT_BYTES
 
-pytestmark = pytest.mark.core
-
 
 class Stage:
     """An app with one task, and a runner for its messages."""

@@ -13,8 +13,6 @@ from dibs.model.checkpoints import with_checkpoint
 from dibs.model.headers import SNOOZE_REASON
 from tests.support.running import job_of, run
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def app():

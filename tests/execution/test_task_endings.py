@@ -15,7 +15,7 @@ import pytest
 
 from dibs import Dead, Dibs, Done
 
-pytestmark = [pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"), pytest.mark.core]
+pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
 
 def run(function, **options):

@@ -1,11 +1,8 @@
 """A Django project with a real worker on each broker."""
 
-import pytest
-
 from tests.django.conftest import Project
 
 
-@pytest.mark.everyday
 def test_the_worker_of_manage_py_runs_a_committed_job(shared_world, tmp_path):
     options = {"on_commit": True, "url": shared_world.url, "namespace": getattr(shared_world, "namespace", "")}
     with Project(tmp_path) as project:

@@ -9,8 +9,6 @@ from tests.features.tasks import NEVER, make_app
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def app(shared_world):

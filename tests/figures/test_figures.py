@@ -62,7 +62,6 @@ def hour(shared_world, tmp_path, monkeypatch):
         yield hour
 
 
-@pytest.mark.long
 @pytest.mark.timeout(300)
 def test_every_figure_agrees_with_the_diary(hour):
     hour.play()

@@ -208,7 +208,7 @@ def check(seed, caplog):
                     break
 
 
-@pytest.mark.parametrize("seeds", [range(40), pytest.param(range(40, 500), marks=pytest.mark.long)], ids=str)
+@pytest.mark.parametrize("seeds", [range(40), range(40, 500)], ids=str)
 def test_a_value_is_reported_if_and_only_if_it_changes(seeds, caplog):
     for seed in seeds:
         check(seed, caplog)

@@ -14,8 +14,6 @@ from dibs.model.message import without_headers
 from dibs.schedules.changes import Put
 from dibs.schedules.records import Record
 
-pytestmark = pytest.mark.core
-
 
 def bare(function):
     return function

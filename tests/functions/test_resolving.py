@@ -9,7 +9,6 @@ import pytest
 
 from dibs import Dibs, Secret
 
-pytestmark = pytest.mark.core
 MODULE = """
 from dataclasses import dataclass
 from typing import Optional

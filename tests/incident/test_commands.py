@@ -3,13 +3,9 @@
 import getpass
 import re
 
-import pytest
-
 from tests.cli.conftest import Shell
 from tests.incident.visit import HUNG_LINE, REFUSED_MAILS, open_shop
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.long
 
 
 def only(texts, *words):

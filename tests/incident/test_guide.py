@@ -7,8 +7,6 @@ import pytest
 from tests.docs.reader import DOCS, Reader, blocks, missing
 from tests.incident.visit import open_shop
 
-pytestmark = pytest.mark.long
-
 #: The shop has no waiting retries, no paused key and other users. Its backlog varies.
 NOT_IN_THE_SHOP = ("dibs retry", "dibs limits", "dibs audit", "dibs queues", "dibs jobs")
 

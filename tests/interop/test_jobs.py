@@ -15,8 +15,6 @@ from tests.interop.conftest import EXAMPLES, Bench
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.programs
-
 #: Runs the program of a language: queue, task, arguments as JSON texts. Returns the exit code.
 Enqueue = Callable[..., int]
 

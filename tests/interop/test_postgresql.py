@@ -13,8 +13,6 @@ from tests.support.postgres_node import programs
 from tests.support.waiting import until
 from tests.support.workers import Worker
 
-pytestmark = pytest.mark.programs
-
 #: It has the special characters of SQL, psql, the shell, printf and JSON.
 TEXT = "'); SELECT 1/0; -- \"Málaga\" 🦆 a|b $1 $$ $(false) `false` :'id' \\q \\n %s\n\tend"
 

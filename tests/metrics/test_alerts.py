@@ -5,8 +5,6 @@ import re
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from tests.interface import interface
 
 RULES = Path(__file__).parents[2] / "docs" / "prometheus" / "alerts.yml"
@@ -76,7 +74,6 @@ def firing(minute, *alerts):
     }
 
 
-@pytest.mark.programs
 def test_each_alert_fires_once_for_its_fault_and_for_nothing_else(tmp_path):
     cases = [case(changes, firing(80)) for changes in HARMLESS]
     cases += [case(changes, firing(early), firing(due, alert)) for alert, (changes, early, due) in FAULTS.items()]

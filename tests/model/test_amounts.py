@@ -14,8 +14,6 @@ from dibs.execution.run import Unwatched
 from dibs.model.message import Message
 from dibs.testing.clock import Clock
 
-pytestmark = pytest.mark.core
-
 
 def task(**options):
     return Dibs("memory://").task(name="work", **options)(lambda: None)

@@ -10,8 +10,6 @@ from hypothesis import strategies as st
 
 from dibs import Backoff, BadOption
 
-pytestmark = pytest.mark.core
-
 BACKOFFS = st.builds(
     lambda first, factor, more, jitter: Backoff(first=first, factor=factor, limit=first + more, jitter=jitter),
     st.floats(0, 1000),

@@ -27,8 +27,6 @@ from dibs.model import codec
 from dibs.model.body import Unreadable
 from tests.support.ids import stable
 
-pytestmark = pytest.mark.core
-
 if TYPE_CHECKING:
     from collections import OrderedDict
 
@@ -176,7 +174,6 @@ def test_a_value_comes_back_as_its_annotation_says(function: Callable[..., Any],
     assert type(args[0]) is type(value)
 
 
-@pytest.mark.long
 @given(
     st.recursive(
         st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text(),
@@ -396,7 +393,6 @@ def test_a_value_without_a_json_form_is_refused_by_name(value: Any) -> None:
         codec.encode(value)
 
 
-@pytest.mark.long
 def test_a_value_that_is_nested_too_deeply_is_refused_by_name():
     value = nested(TOO_DEEP)
 

@@ -19,8 +19,6 @@ from dibs.model.merging import (
 )
 from dibs.model.message import Message
 
-pytestmark = pytest.mark.core
-
 NOW = 1_700_000_000_000
 KEYS = Keys(unique="ab", debounce=5000, max_wait=20_000)
 

@@ -9,8 +9,6 @@ from dibs.model.error_groups import kind_of, message_of
 from dibs.model.tracebacks import CLASS_LINE
 from dibs.outcome import clip_error
 
-pytestmark = pytest.mark.core
-
 SITE = "/venv/lib/python3.12/site-packages"
 TASK = ("/srv/r1/shop/tasks.py", 10, "charge", "pay(order)")
 PAY = ("/srv/r1/shop/billing/api.py", 20, "pay", "client.post(url)")

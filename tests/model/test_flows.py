@@ -12,8 +12,6 @@ from dibs.model.flows import Input, InputEnd, Membership, Stencil
 from dibs.model.headers import MAX_TAGS, TAGS
 from dibs.model.keys import Keys, read_keys, with_keys
 
-pytestmark = pytest.mark.core
-
 PLAIN = Message(body=b'{"args":[],"kwargs":{}}', queue="default", id="job", task="work")
 
 

@@ -12,8 +12,6 @@ from dibs import BadOption, Dibs, Header, Limit, RetryIn, Unique
 from dibs.app import make_runner
 from dibs.model.keys import KEYS, read_keys
 
-pytestmark = pytest.mark.core
-
 API = Limit("api", running=2)
 SENTINEL = object()
 

@@ -17,8 +17,6 @@ from dibs.errors import BadName
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.names import check_id, check_queue_name, check_task_name
 
-pytestmark = pytest.mark.core
-
 
 @pytest.mark.parametrize("name", ["a", "eu.mail", "Grüße 1", "x" * 180, "deadline", "a.dead.b", "dibsy", "mydibs"])
 def test_a_queue_name_that_every_broker_can_carry_is_taken(name: str) -> None:

@@ -10,8 +10,6 @@ import pytest
 from dibs.model.tracebacks import gist, raised_in
 from dibs.outcome import ERROR_BYTES, clip_error
 
-pytestmark = pytest.mark.core
-
 
 class Own(Exception):
     """An exception of a program's own."""

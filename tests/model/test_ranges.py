@@ -8,8 +8,6 @@ import pytest
 from dibs.errors import BadOption
 from dibs.model.parsing.ranges import read_range
 
-pytestmark = pytest.mark.core
-
 BERLIN = ZoneInfo("Europe/Berlin")
 #: A Thursday.
 NOW = "2026-12-24 09:30"

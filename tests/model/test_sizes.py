@@ -8,8 +8,6 @@ import pytest
 from dibs import BadArguments, Dibs, Message, MessageTooLarge, Prepared
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.core, pytest.mark.everyday]
-
 #: The longest text that fits under the name "a": 2 bytes go to the name, and 5 to the type and the length.
 LONGEST = 65536 - 7
 

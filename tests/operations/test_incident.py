@@ -14,8 +14,6 @@ from tests.support.dashboard_forms import submit
 from tests.support.waiting import until
 from tests.support.workers import Worker
 
-pytestmark = pytest.mark.long
-
 JOBS = 3000
 SHOP = """\
 import os, time

@@ -17,8 +17,6 @@ from dibs.version import VERSION
 from tests.support.waiting import until
 from tests.support.workers import Worker
 
-pytestmark = pytest.mark.everyday
-
 TASKS = """\
 import time
 from pathlib import Path
@@ -91,7 +89,6 @@ def app(shared_world):
         yield app
 
 
-@pytest.mark.long
 def test_the_tools_agree_about_a_busy_worker(app, tmp_path):
     (tmp_path / "tasks.py").write_text(TASKS.format(url=app.url, namespace=app.namespace))
 

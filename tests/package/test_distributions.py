@@ -12,8 +12,6 @@ from tests.docs.reader import ROOT
 from tests.support.environments import create_environment, shell
 from tools.dist import describe, tracked_files
 
-pytestmark = pytest.mark.slow
-
 WHEEL = ROOT / "dist" / f"dibs-{VERSION}-py3-none-any.whl"
 SDIST = ROOT / "dist" / f"dibs-{VERSION}.tar.gz"
 INFO = f"dibs-{VERSION}.dist-info"

@@ -14,8 +14,6 @@ from dibs import Dibs, ResultPending
 from dibs.ledger.job_info import JobSelection
 from tests.support.waiting import TIMEOUT, until
 
-pytestmark = pytest.mark.everyday
-
 PROGRAM = """
 import asyncio, atexit, sys, threading
 from dibs import Dibs
@@ -47,7 +45,6 @@ PHASES = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("phase", PHASES)
 def test_jobs_are_stored_and_recorded_in_every_phase(shared_world, phase):
     ending, count = PHASES[phase]

@@ -14,8 +14,6 @@ from dibs.tools.chaos.ticks import TickReport, Ticks
 from tests.schedules.stage import on, stage_fixture  # noqa: F401
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday
-
 PLAN = Plan(seed=1, jobs=10, seconds=10)
 
 
@@ -60,7 +58,6 @@ def test_a_job_that_could_not_be_acknowledged_is_not_a_duplicate(stage, ticks, m
     assert ticks.report() == TickReport(due=3)
 
 
-@pytest.mark.long
 @on("rabbitmq")
 @pytest.mark.parametrize(("own", "due"), [("dibs.*", 2), (r"dibs(\.(?!schedules).*)?", 0)])
 def test_a_login_needs_no_permission_for_ticks(stage, rabbit_node, monkeypatch, own, due):

@@ -27,8 +27,6 @@ if queue == "never":
 """
 
 
-@pytest.mark.long
-@pytest.mark.slow
 @pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)  # RabbitMQ waits ten seconds for a reconnect
 def test_a_stored_schedule_follows_its_task_although_its_killed_job_stays_behind(shared_world, tmp_path):
     def start(queue):

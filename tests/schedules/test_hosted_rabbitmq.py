@@ -15,8 +15,6 @@ from tests.support.waiting import until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.tools.doctor.looking import found, look
 
-pytestmark = pytest.mark.slow
-
 MINUTELY = Every(minutes=1)
 
 
@@ -38,7 +36,6 @@ def large_call(app, number):
     return app.note.prepare(random.Random(number).randbytes(8000).hex())
 
 
-@pytest.mark.long
 def test_large_schedules_get_a_checkpoint_follow_their_task_and_tick(stage, monkeypatch, caplog):
     monkeypatch.setattr(log, "_CHECKPOINT_EVERY", 1000)
     old, new = stage.app(), stage.app(priority=9)
@@ -53,7 +50,6 @@ def test_large_schedules_get_a_checkpoint_follow_their_task_and_tick(stage, monk
     assert "max size" not in caplog.text
 
 
-@pytest.mark.long
 def test_declarations_that_are_too_large_are_reported_and_stop_no_stored_schedule(stage, caplog):
     app = stage.app()
     app.schedules.put("note", MINUTELY, app.note.prepare())
@@ -69,7 +65,6 @@ def test_declarations_that_are_too_large_are_reported_and_stop_no_stored_schedul
     assert caplog.text.count("The schedules that this worker declares do not tick") == 1
 
 
-@pytest.mark.long
 def test_a_worker_without_a_connection_for_its_schedules_says_so_until_it_has_one(stage, hosted, monkeypatch, caplog):
     def limit(number):
         hosted.eval(f'rabbit_vhost_limit:parse_set(<<"/">>, "{{\\"max-connections\\": {number}}}", <<"guest">>).')

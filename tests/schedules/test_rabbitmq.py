@@ -70,7 +70,6 @@ def test_a_successor_finishes_a_tick_wherever_the_leader_or_the_server_died(stag
     assert (history(app), state(app).jobs, app.drain()) == (["00:01 done"], {}, [])
 
 
-@pytest.mark.long
 def test_a_job_that_is_confirmed_during_a_search_has_not_vanished(stage, quick_search, monkeypatch):
     async def miss_once(self, *_):
         searches.append(1)
@@ -90,7 +89,6 @@ def test_a_job_that_is_confirmed_during_a_search_has_not_vanished(stage, quick_s
     assert history(app) == ["00:01 waiting"]
 
 
-@pytest.mark.long
 def test_the_decisions_of_a_replaced_leader_do_not_count(stage, caplog):
     app = stage.app(schedule=OVERLAPPING)
     stage.start(app)
@@ -104,7 +102,6 @@ def test_the_decisions_of_a_replaced_leader_do_not_count(stage, caplog):
     assert "Another worker has become the owner" in caplog.text
 
 
-@pytest.mark.long
 def test_ticks_continue_after_the_server_restarts_and_after_the_log_is_deleted(stage, monkeypatch):
     monkeypatch.setattr(candidacy, "_RENEW_EVERY", 0.5)
     app = stage.app(schedule=OVERLAPPING)
@@ -126,7 +123,6 @@ def test_ticks_continue_after_the_server_restarts_and_after_the_log_is_deleted(s
     assert sorted(stage.drain(app, 2)) == [FIRST, SECOND]
 
 
-@pytest.mark.everyday
 def test_opening_the_log_reads_only_from_its_last_checkpoint_and_ignores_garbage(stage, monkeypatch):
     monkeypatch.setattr(log, "_CHECKPOINT_EVERY", 20)
     monkeypatch.setattr(log, "_PART_BYTES", 100)
@@ -210,7 +206,6 @@ def test_a_search_that_gets_no_answer_ends_the_term(stage, monkeypatch):
     until(lambda: history(app) == ["00:01 waiting", "00:02 skipped"])
 
 
-@pytest.mark.everyday
 def test_a_successor_on_another_node_does_not_assume_that_an_unconfirmed_job_is_stored(stage):
     url = re.sub(r"@([^/]+)", r"@\1,\1", stage.world.url)
     app = stage.app(connect(f"{url}?ledger=off", namespace=stage.world.namespace))
@@ -242,7 +237,6 @@ def test_a_job_that_a_worker_holds_has_not_vanished(stage, quick_search, monkeyp
     until(lambda: history(app) == ["00:01 running", "00:02 skipped"])
 
 
-@pytest.mark.long
 def test_a_job_that_waits_in_the_gate_has_not_vanished(stage, monkeypatch):
     app = stage.app(schedule=MINUTELY, limit=Limit("paper", running=1))
     app.control.pause("default")
@@ -263,7 +257,6 @@ def test_a_job_that_waits_in_the_gate_has_not_vanished(stage, monkeypatch):
     until(lambda: history(app) == ["00:01 waiting", "00:02 skipped"])
 
 
-@pytest.mark.long
 def test_a_deleted_queue_is_declared_again_and_its_vanished_job_blocks_nothing(stage, quick_search):
     app, other = stage.app(), stage.app(queue="other")
     app.schedules.put("note", MINUTELY, app.note.using(queue="default").prepare())
@@ -277,7 +270,6 @@ def test_a_deleted_queue_is_declared_again_and_its_vanished_job_blocks_nothing(s
     assert stage.drain(app, 1) == [SECOND]
 
 
-@pytest.mark.long
 def test_a_full_queue_delays_only_its_own_ticks(stage, monkeypatch, caplog):
     monkeypatch.setattr(outbox, "_RETRY", 0.3)
     with stage.world.channel() as channel:
@@ -298,7 +290,6 @@ def test_a_full_queue_delays_only_its_own_ticks(stage, monkeypatch, caplog):
     assert stage.drain(full, 3) == [filler.id, FIRST.replace("note", "full"), SECOND.replace("note", "full")]
 
 
-@pytest.mark.everyday
 def test_without_a_ledger_schedules_need_overlap(stage):
     def make_app(**options):
         return stage.app(connect(f"{stage.world.url}?ledger=off", namespace=stage.world.namespace), **options)
@@ -327,7 +318,6 @@ def test_an_app_without_schedules_declares_nothing_for_them(stage):
     assert not stage.world.exists("dibs.schedules.owner")
 
 
-@pytest.mark.everyday
 def test_a_reader_stops_searching_for_a_missing_log_and_still_sees_the_first_schedule(stage, monkeypatch):
     reader, web = stage.app(), stage.app()
     web.control.resume("default")  # creates the control stream
@@ -349,7 +339,6 @@ def documented_permissions(world, *rows):
     return dict(zip(("configure", "write", "read"), joined, strict=True))
 
 
-@pytest.mark.long
 @pytest.mark.releases
 def test_the_documented_permissions_are_enough(stage, rabbit_node, quick_search, monkeypatch):
     world, admin = stage.world, stage.app()
@@ -376,7 +365,6 @@ def test_the_documented_permissions_are_enough(stage, rabbit_node, quick_search,
         until(lambda: history(web) == ["00:01 gone", "00:01 done"])
 
 
-@pytest.mark.long
 def test_the_permissions_that_the_doctor_suggests_are_enough(stage, rabbit_node):
     namespace, admin = stage.world.namespace, stage.app()
     admin.schedules.put("note", MINUTELY, admin.note.prepare())

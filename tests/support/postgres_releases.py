@@ -1,7 +1,7 @@
 """The PostgreSQL release that a test run uses.
 
-`DIBS_TEST_POSTGRES=NAME` chooses `.releases/postgresql-NAME`, which `tools/releases` installs. The default is the first
-supported one on PATH, in the system's packages or in `.releases`.
+`DIBS_TEST_POSTGRES=NAME` chooses `.releases/postgresql-NAME`, which `tools/releases` installs. The default is the
+first supported one on PATH, in the system's packages or in `.releases`.
 """
 
 import os

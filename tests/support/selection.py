@@ -1,6 +1,10 @@
-"""A pytest plugin that marks what each test needs, and puts it into one suite by the marks of `pyproject.toml`."""
+"""A pytest plugin that puts each test into one suite, by its folder and its fixtures.
 
-import re
+`make test` runs the suites "quick" and "servers", and `make test-system` the suite "system". `tests/nightly.txt`
+lists the tests for which the gate has no time.
+"""
+
+import functools
 from pathlib import Path
 
 import pytest
@@ -8,112 +12,120 @@ import pytest
 from tests.compat.releases import NEWEST
 
 _TESTS = Path(__file__).parents[1]
-_GUARANTEES = set(re.findall(r"`(test_\w+)`", (_TESTS / "GUARANTEES.md").read_text()))
-#: Folders whose tests need a browser, a terminal, other programs or root, or start workers by the dozen.
-_NOT_QUICK = {
-    *("budgets", "compat", "crash", "dashboard", "django", "doctor", "examples", "features", "incident", "interop"),
-    *("platforms", "top", "types"),
+#: The tests of these folders start commands, workers or web servers by the dozen. Their subfolders do not count.
+_SYSTEM_FOLDERS = {
+    *("budgets", "cli", "crash", "dashboard", "django", "docs", "embedded", "examples", "figures", "incident"),
+    *("interop", "repository", "sweeps", "tools/doctor", "tools/top", "worker"),
 }
-#: Each of these folders has a target that provides its set-up.
-_SEPARATE = {_TESTS / name for name in ("django/newest", "package", "platforms", "types")}
-#: The tests beside released versions: those of the gate, and the nightly ones.
-_COMPAT, _COMPAT_SUITES = _TESTS / "compat", ("compat", "older")
-#: Each of these marks is a suite. The first one wins.
+#: These fixtures need root, or a program that `make system` installs.
+_SYSTEM_FIXTURES = {"certificate", "root_user", "start_pgbouncer"}
+#: Each of these folders has a target that provides its setup.
+_SEPARATE_FOLDERS = {"django/newest", "package", "platforms", "types"}
+#: Each of these marks is a suite with a target of its own. The first one wins.
 _SUITE_MARKS = ("thorough", "cluster", "failover", "chaos", "sweep")
-_SERVERS = {"postgres", "rabbitmq"}
-#: Fixtures that start a program which `make system` installs.
-_PROGRAMS = {"browser", "go_programs", "tmux"}
+_SHORT_SUITES = {"quick", "servers"}
+_COMPAT_SUITES = {"compat", "older"}
+_ALL_SUITES = {*_SHORT_SUITES, "system", "rest", *_SUITE_MARKS}
+
+NIGHTLY = {line for line in (_TESTS / "nightly.txt").read_text().splitlines() if line and not line.startswith("#")}
 
 
 def pytest_addoption(parser):
-    parser.addoption("--quick", action="store_true", help="only the tests that need no root, server or browser")
-    suites = ["everyday", "rest", *_SUITE_MARKS, *_COMPAT_SUITES, "all"]
-    parser.addoption("--suite", choices=suites, help="only the tests of a suite")
+    choices = sorted({*_ALL_SUITES, *_COMPAT_SUITES, "all"})
+    parser.addoption("--suite", action="append", default=[], choices=choices, help="only this suite; repeatable")
 
 
 def pytest_ignore_collect(collection_path, config):
-    suite = config.getoption("suite")
-    if suite in _COMPAT_SUITES:
-        return (collection_path.parent == _TESTS and collection_path != _COMPAT) or None
-    if suite and collection_path in {*_SEPARATE, _COMPAT}:
-        return True
-    return (config.getoption("quick") and collection_path.name in _NOT_QUICK) or None
+    """Skip the files that cannot have a wanted test, because every process collects for itself."""
+    wanted = _wanted_suites(config)
+    if not wanted:
+        return None
+    if collection_path.is_dir():
+        return _name_of(collection_path) in _SEPARATE_FOLDERS or None
+    return wanted.isdisjoint(_suites_in(_name_of(collection_path.parent))) or None
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection_modifyitems(config, items):
-    wanted, others = [], []
+    suites, wanted, others = _wanted_suites(config), [], []
     for item in items:
-        _mark_needs(item)
-        (wanted if _is_wanted(item, config.option) else others).append(item)
+        (wanted if not suites or suite_of(item) in suites else others).append(item)
+    for item in wanted:
+        for name in _servers_of(item):
+            item.add_marker(name)
+        if "draw" in item.fixturenames:
+            item.add_marker("draws")
     config.hook.pytest_deselected(items=others)
     items[:] = wanted
     yield
-    on_rabbitmq = {item.path for item in items if "rabbitmq" in _marks(item)}
+    on_servers = {item.path for item in items if _servers_of(item)}
+    on_rabbitmq = {item.path for item in items if "rabbitmq" in _servers_of(item)}
     for item in items:
         if item.path not in on_rabbitmq:
             item.add_marker("late")
     # The order stays random within each group. With the long files first, all processes finish together.
-    items.sort(key=lambda item: (item.path not in on_rabbitmq, "long" not in _marks(item), not _waits(item)))
+    items.sort(key=lambda item: (item.path not in on_rabbitmq, item.path not in on_servers))
+
+
+def pytest_terminal_summary(terminalreporter, exitstatus, config):
+    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and "all" not in config.getoption("suite"):
+        terminalreporter.write_line("This target has no such test. Try make test-all with the same ARGS.")
 
 
 def suite_of(item):
     """Return the name of the test's suite, or None if its folder has a target of its own."""
-    if not _SEPARATE.isdisjoint(item.path.parents):
+    folder = _name_of(item.path.parent)
+    if folder in _SEPARATE_FOLDERS:
         return None
-    marks = _marks(item)
-    if item.path.parent == _COMPAT:
-        release = item.callspec.params.get("release") if hasattr(item, "callspec") else None
-        is_in_gate = release == NEWEST or item.path.name == "test_stored_data.py"
-        return "compat" if is_in_gate and "long" not in marks else "older"
+    is_nightly = not NIGHTLY.isdisjoint(lines_for(item))
+    if folder == "compat":
+        is_in_gate = _parameters(item).get("release") == NEWEST or item.path.name == "test_stored_data.py"
+        return "compat" if is_in_gate and not is_nightly else "older"
+    marks = {mark.name for mark in item.iter_markers()}
     for name in _SUITE_MARKS:
         if name in marks:
             return name
-    if _is_everyday(item, marks):
-        return "everyday"
-    return "rest" if marks.isdisjoint(_named_servers(item, "repeats")) else "thorough"
+    if is_nightly:
+        return "rest"
+    if folder in _SYSTEM_FOLDERS or _SYSTEM_FIXTURES.intersection(item.fixturenames):
+        return "system"
+    return "servers" if _servers_of(item) else "quick"
 
 
-def _mark_needs(item):
-    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
-    if "rabbitmq" in parameters or any(name.endswith(("_node", "cluster")) for name in item.fixturenames):
-        item.add_marker("rabbitmq")
-    if "postgres" in parameters or "shared_postgres" in item.fixturenames:
-        item.add_marker("postgres")
-    if _PROGRAMS.intersection(item.fixturenames):
-        item.add_marker("programs")
-    if "draw" in item.fixturenames:
-        item.add_marker("draws")
-    if item.path.parent.name == "conformance":
-        item.add_marker("conformance")
-    if item.originalname in _GUARANTEES or item.path.parent.name == "budgets":
-        item.add_marker("everyday")
+def lines_for(item):
+    """Return each line of `nightly.txt` that would select the test."""
+    file = _name_of(item.path)
+    servers = _servers_of(item)
+    endings = ["", *(f" on {name}" for name in servers), *([" on servers"] if servers else [])]
+    names = file, f"{file}::{item.originalname}"
+    return [*(name + ending for name in names for ending in endings), f"{file}::{item.name}"]
 
 
-def _is_wanted(item, options):
-    if options.quick and not _marks(item).isdisjoint({*_SERVERS, "programs", "slow"}):
-        return False
-    return options.suite in {None, "all", suite_of(item)}
+def _wanted_suites(config):
+    named = set(config.getoption("suite"))
+    return _ALL_SUITES if "all" in named else named
 
 
-def _is_everyday(item, marks):
-    if "long" in marks or ("programs" in marks and "everyday" not in marks):
-        return False
-    return marks & _SERVERS <= _named_servers(item, "everyday")
+def _suites_in(folder):
+    if folder == "compat":
+        return _COMPAT_SUITES
+    return _ALL_SUITES - _SHORT_SUITES if folder in _SYSTEM_FOLDERS else _ALL_SUITES
 
 
-def _named_servers(item, name):
-    """Return the servers in the test's marks of that name. A mark without arguments names all."""
-    named = {server for mark in item.iter_markers(name) for server in mark.args or _SERVERS}
-    if not named <= _SERVERS:
-        raise pytest.UsageError(f"{item.nodeid}: the mark {name} takes postgres and rabbitmq, not {named - _SERVERS}")
-    return named
+def _servers_of(item):
+    named = [*_parameters(item).values(), *(mark.name for mark in item.iter_markers())]
+    servers = []
+    if "postgres" in named or "shared_postgres" in item.fixturenames:
+        servers.append("postgres")
+    if "rabbitmq" in named or any(name.endswith(("_node", "cluster")) for name in item.fixturenames):
+        servers.append("rabbitmq")
+    return servers
 
 
-def _marks(item):
-    return {mark.name for mark in item.iter_markers()}
+def _parameters(item):
+    return item.callspec.params if hasattr(item, "callspec") else {}
 
 
-def _waits(item):
-    path = item.nodeid.partition("::")[0]
-    return item.path.parent.name in {*_NOT_QUICK, "conformance"} or "rabbitmq" in path
+@functools.cache
+def _name_of(path):
+    return str(path).removeprefix(f"{_TESTS}/")

@@ -33,7 +33,7 @@ from tests.sweeps import in_transaction
 from tests.sweeps.statements.tasks import EXPECTED, make_app
 from tests.sweeps.statements.worker import ERRORS, INJECTED, SEEN
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.sweep]
+pytestmark = pytest.mark.sweep
 
 SAMPLE, THREADS = 3, 3
 PATIENCE = 60

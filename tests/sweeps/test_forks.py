@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.workers import ROOT
 
-pytestmark = [pytest.mark.long, pytest.mark.sweep]
+pytestmark = pytest.mark.sweep
 
 FIRST_CALL = """
 import os, signal, threading, dibs
@@ -31,7 +31,6 @@ os._exit(bool(os.waitpid(child, 0)[1]))
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["python", "c"])
 def test_parent_and_child_work_at_once_after_any_fork(world, kind, draw):
     command = [sys.executable, "-m", "tests.sweeps.forking", world.url, kind, *draw.arguments]
@@ -41,7 +40,6 @@ def test_parent_and_child_work_at_once_after_any_fork(world, kind, draw):
     assert (ran.returncode, ran.stdout) == (0, "")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["python", "c"])
 def test_only_the_parent_saves_after_a_fork_inside_a_save(kind, draw):
     command = [sys.executable, "-m", "tests.sweeps.saving", kind, *draw.arguments]

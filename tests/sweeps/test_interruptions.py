@@ -24,9 +24,7 @@ from tests.sweeps.interrupting import Interruption
 from tests.sweeps.saving import Saves
 
 
-@pytest.mark.long
 @pytest.mark.sweep
-@pytest.mark.slow
 def test_other_calls_go_on_after_an_interruption_at_any_line(world, draw):
     command = [sys.executable, "-m", "tests.sweeps.interrupting", world.url, *draw.arguments]
 
@@ -35,9 +33,7 @@ def test_other_calls_go_on_after_an_interruption_at_any_line(world, draw):
     assert (ran.returncode, ran.stdout) == (0, "")
 
 
-@pytest.mark.long
 @pytest.mark.sweep
-@pytest.mark.slow
 @pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)
 def test_a_transaction_commits_after_an_interruption_at_any_line(world, draw):
     assert in_transaction.sweep("interruptions", world.url, draw) == (0, "")
@@ -78,7 +74,6 @@ def test_other_jobs_report_progress_after_an_interruption_at_any_line_of_a_repor
         assert line.numbers.count(2) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", Saves.CALLS)
 def test_later_saves_are_sent_after_an_interruption_at_any_line_of_a_save(name, monkeypatch):
     monkeypatch.setattr(saves, "_SEND_INTERVAL", 0.02)

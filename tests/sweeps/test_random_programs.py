@@ -30,12 +30,7 @@ from tests.sweeps.programs.steps import (
 from tests.sweeps.programs.tasks import AT_ONCE, Call
 from tests.sweeps.programs.writer import Writer
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.sweep,
-    pytest.mark.timeout(0),  # each step has its own bound
-    pytest.mark.parametrize("broker", ["postgres", "rabbitmq"]),
-]
+pytestmark = [pytest.mark.sweep, pytest.mark.timeout(0), pytest.mark.parametrize("broker", ["postgres", "rabbitmq"])]
 
 SEEDS, SAMPLE, STEPS = range(10_000), 2, 30
 #: Rare situations that are easy to get wrong on one broker.

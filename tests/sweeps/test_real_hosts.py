@@ -17,7 +17,7 @@ from tests.django.conftest import Project
 from tests.support.pgbouncer import PgBouncer
 from tests.support.waiting import TIMEOUT, until
 
-pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.sweep]
+pytestmark = pytest.mark.sweep
 
 SEED = 3
 CLIENTS, REQUESTS = 16, 48

@@ -13,7 +13,7 @@ from dibs.execution.caller_loop import CallerLoop
 from dibs.testing import Sandbox
 from tests.support.waiting import TIMEOUT, until
 
-pytestmark = [pytest.mark.core, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 TENANT = ContextVar("tenant", default="none")
 

@@ -83,7 +83,6 @@ def test_without_the_option_the_sandbox_names_it_while_jobs_wait(sandbox, app, d
         sandbox.assert_enqueued(double, 2)
 
 
-@pytest.mark.everyday
 def test_an_async_session_on_postgresql_counts_unless_its_commit_fails(sandbox, app, double, postgres_world):
     sandbox.in_test_transaction = True
 

@@ -2,8 +2,6 @@
 
 import sys
 
-import pytest
-
 from tests.docs.reader import Reader
 
 PROJECT = """
@@ -84,8 +82,6 @@ def test_sign_up(dibs_sandbox, failures):
 """
 
 
-@pytest.mark.long
-@pytest.mark.slow
 def test_a_job_that_fails_in_a_passing_test_is_listed_raised_or_ignored(tmp_path):
     (tmp_path / "test_project.py").write_text(FAILING)
 
@@ -97,7 +93,6 @@ def test_a_job_that_fails_in_a_passing_test_is_listed_raised_or_ignored(tmp_path
     assert "[raise]: " not in output
 
 
-@pytest.mark.slow
 def test_a_project_that_uses_the_fixture_never_touches_its_real_queue(tmp_path):
     (tmp_path / "test_project.py").write_text(PROJECT)
     runner = "import dibs, pytest; raise SystemExit(pytest.main())"  # as under `manage.py test`

@@ -1,10 +1,6 @@
 """`enqueue_in` and `aenqueue_in` on a PostgreSQL connection inside a sandbox."""
 
-import pytest
-
 from tests.support.drivers import DRIVERS, connect
-
-pytestmark = pytest.mark.everyday
 
 
 def test_jobs_appear_after_the_commit_and_nothing_is_stored(sandbox, app, double, postgres_world):

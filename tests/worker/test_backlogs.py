@@ -179,7 +179,6 @@ def test_an_apps_task_factory_makes_a_task_without_a_parent_for_each_job(project
     assert seen == [[number + 1, False] for number in range(JOBS) if number % 20 < 15]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("name", "slots"), [("limited", 1), ("limited", 3), ("limited_async", 1)])
 def test_beside_a_loop_a_time_limit_ends_only_its_job(project, name, slots):
     project.write(TASKS + ASYNC + HANGING + HANGING_ASYNC)
@@ -193,7 +192,6 @@ def test_beside_a_loop_a_time_limit_ends_only_its_job(project, name, slots):
     check_others(project, jobs, 100)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("more", ["", ASYNC], ids=["without-loop", "beside-loop"])
 def test_a_job_that_holds_the_gil_after_short_jobs_is_killed_and_blamed_alone(project, more):
     project.write(TASKS + HANGING + more)

@@ -17,7 +17,7 @@ from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.frames import Finished, FrameReader, RecycleRequest, Start, TimerStarted, pack
 from dibs.worker.supervisor.executors.link import Channels, Link
 
-pytestmark = [pytest.mark.core, pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the mirror")]
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the mirror")
 
 JOB = Message(body=b"", queue="q", id="a", task="t")
 

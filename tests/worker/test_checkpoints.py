@@ -123,7 +123,6 @@ def stop(worker):
     assert worker.wait() == 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("mode", "name"), [*((mode, "walk") for mode in MODES), ("loop", "awalk")])
 def test_a_stop_interrupts_the_job_and_repeats_nothing(project, mode, name):
     project.write(TASKS + COROUTINE * (name == "awalk"), mode)
@@ -159,7 +158,6 @@ def test_an_interruption_that_ends_a_thread_of_the_task_logs_no_traceback(projec
     assert "JobInterrupted" not in worker.log
 
 
-@pytest.mark.long
 def test_the_end_of_the_grace_period_keeps_the_last_save_and_says_its_age(project):
     project.write(TASKS)
     job = project.enqueue("stall")
@@ -181,7 +179,6 @@ def test_the_retry_after_a_time_limit_continues(project):
         assert project.call("overrun") == 100
 
 
-@pytest.mark.long
 def test_crashes_do_not_bury_a_job_that_gets_further(project):
     project.write(TASKS)
 
@@ -189,7 +186,6 @@ def test_crashes_do_not_bury_a_job_that_gets_further(project):
         assert project.call("crash", 99) == 5
 
 
-@pytest.mark.long
 def test_three_crashes_without_progress_bury_a_job_and_its_replay_continues(project):
     project.write(TASKS)
     job = project.enqueue("crash", 2)
@@ -207,8 +203,8 @@ def test_three_crashes_without_progress_bury_a_job_and_its_replay_continues(proj
     ("mode", "name"),
     [
         ("main-thread", "bad_row"),
-        *(pytest.param(mode, "bad_row", marks=pytest.mark.long) for mode in [*list(MODES)[1:], "gevent"]),
-        pytest.param("loop", "abad_row", marks=pytest.mark.long),
+        *((mode, "bad_row") for mode in [*list(MODES)[1:], "gevent"]),
+        ("loop", "abad_row"),
     ],
 )
 def test_a_row_that_always_crashes_buries_its_job_however_quick_the_saves_are(project, mode, name):
@@ -225,7 +221,6 @@ def test_a_row_that_always_crashes_buries_its_job_however_quick_the_saves_are(pr
     assert info.error.startswith(f"Crash {info.crashes} of {info.crashes}. ")
 
 
-@pytest.mark.long
 def test_a_job_that_crashes_after_every_fifty_quick_rows_finishes(project):
     project.write(TASKS)
 
@@ -233,7 +228,6 @@ def test_a_job_that_crashes_after_every_fifty_quick_rows_finishes(project):
         assert project.call("leak") >= 200
 
 
-@pytest.mark.long
 def test_a_loop_goes_on_after_a_coroutine_has_waited_for_its_saves(project):
     project.write(TASKS + COROUTINE, "loop")
 

@@ -71,7 +71,6 @@ def test_a_worker_declares_the_costs_of_a_task_that_it_loads_late(project):
     assert "older than" not in worker.log
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("env", [{}, {"LATE": "1"}], ids=["registered", "find_task"])
 def test_a_burst_worker_frees_the_jobs_of_a_removed_rate(project, env):
     project.write(SOURCE)
@@ -111,7 +110,6 @@ def test_a_new_order_includes_the_jobs_from_before(project):
     assert booked(project) == list(range(12))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("mode", MODES)
 def test_jobs_follow_a_canary_and_its_rollback_while_every_slot_is_busy(project, mode):
     project.write(SOURCE, mode)
@@ -130,7 +128,6 @@ def test_jobs_follow_a_canary_and_its_rollback_while_every_slot_is_busy(project,
         until(lambda: waiting(project) == {"daily": 3})
 
 
-@pytest.mark.long
 def test_the_jobs_of_an_unknown_task_share_one_period(project):
     project.write(SOURCE)
     two_hours_ago = now_ms() - 7_200_000
@@ -141,7 +138,6 @@ def test_the_jobs_of_an_unknown_task_share_one_period(project):
     assert [job.info().reason for job in jobs] == ["unknown-task"] * 2
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True], ids=["producers-first", "old-worker-restarts"])
 def test_old_code_merges_no_jobs_of_newer_code(project, restarts):
     project.write(SOURCE)

@@ -9,8 +9,6 @@ import pytest
 from tests.support.waiting import until
 from tests.worker.conftest import MODES
 
-pytestmark = pytest.mark.core
-
 SOURCE = """
 leaked = []
 
@@ -28,7 +26,6 @@ def hold():
 """
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("mode", MODES)
 def test_an_executor_runs_exactly_max_jobs_even_if_short_jobs_are_prefetched(project, mode):
     project.write(SOURCE, mode)
@@ -39,7 +36,6 @@ def test_an_executor_runs_exactly_max_jobs_even_if_short_jobs_are_prefetched(pro
     assert sorted(Counter(job.result()[0] for job in jobs).values()) == [1, 50, 50]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("more", ["", "@task\nasync def idle(): ...\n"], ids=["main-thread", "loop"])
 def test_no_prefetched_job_starts_in_an_executor_over_max_memory(project, more):
     project.write(SOURCE + more)
@@ -51,7 +47,6 @@ def test_no_prefetched_job_starts_in_an_executor_over_max_memory(project, more):
     assert log.count("MB in use") == 1
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("limit", [("--max-jobs", "2"), ("--max-memory", "120")], ids=["jobs", "memory"])
 def test_a_long_job_in_an_executor_at_its_limit_does_not_delay_the_successor(project, limit):
     project.write(SOURCE, "threads")
@@ -67,7 +62,6 @@ def test_a_long_job_in_an_executor_at_its_limit_does_not_delay_the_successor(pro
     assert first != second
 
 
-@pytest.mark.long
 def test_an_app_that_is_over_max_memory_by_itself_runs_one_job_per_executor(project):
     project.write(SOURCE)
     jobs = [project.enqueue("work") for _ in range(2)]

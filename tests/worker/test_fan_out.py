@@ -1,9 +1,5 @@
 """Tasks that fan out in a worker's executors."""
 
-import pytest
-
-pytestmark = pytest.mark.core
-
 TASKS = """
 @task
 async def leaf(value):
@@ -21,7 +17,6 @@ async def sweep():
 """
 
 
-@pytest.mark.long
 def test_coroutines_fan_out_in_executors_that_are_replaced(project):
     project.write(TASKS)
 

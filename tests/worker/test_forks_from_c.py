@@ -1,9 +1,5 @@
 """A task's child that is forked from C neither reports the job nor speaks on the executor's socket."""
 
-import pytest
-
-pytestmark = [pytest.mark.slow, pytest.mark.core]
-
 
 def test_a_child_that_leaves_its_task_exits(project):
     project.write("""

@@ -34,8 +34,6 @@ from dibs.worker.frames import (
     pack,
 )
 
-pytestmark = pytest.mark.core
-
 texts = st.text(max_size=20)
 bodies = st.binary(max_size=300)
 headers = st.dictionaries(texts, st.integers(-(2**63), 2**63) | texts | bodies | st.none(), max_size=3)

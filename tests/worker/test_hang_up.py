@@ -7,8 +7,6 @@ import pytest
 
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.core]
-
 
 @pytest.mark.parametrize("options", [(), ("--preload",)])
 def test_the_running_job_gets_its_grace(project, options):

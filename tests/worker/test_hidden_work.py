@@ -7,8 +7,6 @@ import pytest
 from dibs import Dibs
 from dibs.outcome import Dead, Done
 
-pytestmark = pytest.mark.core
-
 
 def passing(function):
     return functools.wraps(function)(lambda: function())  # noqa: PLW0108
@@ -45,7 +43,6 @@ def test_a_lazy_proxy_in_the_closure_of_a_task_is_not_evaluated():
     assert isinstance(outcome, Done)
 
 
-@pytest.mark.long
 def test_a_forked_child_does_not_continue_other_jobs_under_gevent(project):
     source = """
         started, forked = threading.Event(), []

@@ -4,8 +4,6 @@ import pytest
 
 from dibs import JobFailed
 
-pytestmark = [pytest.mark.slow, pytest.mark.core]
-
 
 @pytest.mark.parametrize("mode", ["main-thread", "threads"])
 def test_a_worker_without_a_loop_runs_a_coroutine_task_that_it_finds_later(project, mode):

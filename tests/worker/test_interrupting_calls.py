@@ -6,8 +6,6 @@ from dibs import ResultCancelled
 from tests.support.waiting import until
 from tests.worker.conftest import MODES
 
-pytestmark = [pytest.mark.slow, pytest.mark.core]
-
 JOBS = """
 from dibs.brokers.sql.broker import SqlBroker
 from dibs.worker.executor.runs import run_wrapper
@@ -80,7 +78,6 @@ def test_a_call_that_does_not_return_is_interrupted_after_all(project, mode):
     assert traces == {"cleaned up"}
 
 
-@pytest.mark.long
 def test_jobs_that_keep_calling_or_waiting_get_their_time_limit_on_threads(project):
     project.write(JOBS, "threads")
     jobs = [project.enqueue(name) for name in ("busy", "waiting", "watching")]

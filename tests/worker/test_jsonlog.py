@@ -15,8 +15,6 @@ from dibs.outcome import Dead, RetryIn, Run
 from dibs.worker.jsonlog import JsonFormatter
 from dibs.worker.supervisor.monitoring.worker_log import report
 
-pytestmark = pytest.mark.core
-
 
 def line(record: logging.LogRecord) -> dict[str, Any]:
     text = JsonFormatter().format(record)

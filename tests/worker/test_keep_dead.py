@@ -73,7 +73,6 @@ def drops(app):
     return [(each.action, each.source, each.targets, each.count, each.details) for each in app.control.audit()]
 
 
-@pytest.mark.everyday
 def test_a_burst_worker_drops_the_old_letters_of_the_queues_that_it_consumes(shared_world, app, tmp_path):
     broker = shared_world.open()
     lay(broker, "default", 8 * DAY, 2)
@@ -91,7 +90,6 @@ def test_a_burst_worker_drops_the_old_letters_of_the_queues_that_it_consumes(sha
     assert "dead letters dropped after keep_dead queue=default count=2" in worker.log
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("options", [(), ("--preload",), ("--reload",)], ids=str)
 def test_a_running_worker_drops_a_letter_that_has_grown_old(shared_world, app, tmp_path, options):
     with start_worker(shared_world, tmp_path, *options, keep_dead=1) as worker:
@@ -154,7 +152,6 @@ def test_the_on_dead_job_of_a_dropped_letter_still_runs(shared_world, app):
     assert errors == ["builtins.ZeroDivisionError"]
 
 
-@pytest.mark.long
 def test_the_jobs_that_a_dropped_letter_has_stalled_are_cancelled(shared_world, app, tmp_path):
     job = app.tasks["work"].using(after=app.tasks["fail"].prepare()).enqueue()
     with start_worker(shared_world, tmp_path, keep_dead=None):
@@ -210,7 +207,6 @@ def test_an_outage_is_logged_once_and_the_drop_is_repeated(tmp_path, monkeypatch
     assert [record.levelno for record in caplog.records if record.levelno > logging.INFO] == [logging.WARNING]
 
 
-@pytest.mark.long
 def test_a_drop_that_hangs_holds_up_neither_jobs_nor_the_stop(postgres_world, tmp_path):
     waiting = "SELECT 1 FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
     with closing(make_app(postgres_world)) as app, postgres_world.connect() as connection, connection.transaction():
@@ -239,7 +235,6 @@ def test_drain_and_the_sandbox_drop_nothing():
     assert not any(thread.name == "dibs-dead-pruner" for thread in threading.enumerate())
 
 
-@pytest.mark.everyday
 def test_rabbitmq_delivers_many_letters_once_for_all_workers_and_restarts(rabbit_world, deliveries):
     broker = rabbit_world.open()
     lay(broker, "default", 8 * DAY)

@@ -6,11 +6,7 @@ import re
 import signal
 from contextlib import closing
 
-import pytest
-
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.core
 
 
 def readiness(port):

@@ -12,8 +12,6 @@ from dibs import JobFailed
 from tests.support.waiting import until
 from tests.support.workers import is_alive
 
-pytestmark = pytest.mark.core
-
 #: Shortens the five seconds after which an executor reports a run that is still going on.
 IMPATIENT = "import dibs.worker.options, dibs.worker.executor.runs.run_wrapper\n"
 IMPATIENT += "dibs.worker.options.INTERRUPT_TIMEOUT = dibs.worker.executor.runs.run_wrapper.INTERRUPT_TIMEOUT = 0.3\n"
@@ -133,7 +131,6 @@ def test_a_timed_out_job_fails_only_when_the_children_of_its_program_are_dead(pr
     assert "task=jobs.convert work=process sleep" in worker.log
 
 
-@pytest.mark.long
 def test_a_cancelled_job_runs_until_its_work_has_ended_and_its_neighbour_does_not_wait(project):
     project.write(THREADS)
     ways = ["to_thread", "default_pool", "thread_pool", "process_pool", "anyio", "thread", "program"]
@@ -175,7 +172,6 @@ def test_a_thread_that_outlasts_a_time_limit_dies_with_its_executor_and_the_outc
         assert not is_alive(executor)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("way", ["pool", "forkserver"])
 def test_a_cancelled_job_waits_for_its_work_in_a_helper_that_an_earlier_job_started(project, way):
     source = """

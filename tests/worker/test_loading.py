@@ -12,8 +12,6 @@ import pytest
 from dibs.errors import AppNotFound
 from dibs.worker.loading import load_app
 
-pytestmark = pytest.mark.core
-
 TASKS = "from dibs import Dibs\napp = Dibs()\n@app.task\ndef work() -> None: ...\n"
 
 

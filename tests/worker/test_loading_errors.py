@@ -12,8 +12,6 @@ from dibs.errors import AppNotFound
 from dibs.outcome import ERROR_BYTES
 from dibs.worker.loading import load_app
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:

@@ -77,7 +77,6 @@ def run(project, source, *calls):
     return jobs, project.burst()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "more", "named"),
     [
@@ -99,7 +98,6 @@ def test_work_that_an_async_job_leaves_keeps_the_main_thread_for_good(project, k
     assert f"because the event loop keeps the main thread for {named}" in error_of(failing)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("more", ["", UVLOOP], ids=["asyncio", "uvloop"])
 def test_a_signal_handler_of_a_start_hook_runs_during_a_sync_job(project, more):
     hook = "@app.on_start\ndef listen():\n    global loop\n    loop = asyncio.get_running_loop()\n    as_signal()\n"
@@ -182,11 +180,9 @@ def close_loop():
     ("before", "counts"),
     [
         (["set_loop", "use_loop", "leave timer"], [1, 1, 2, 3]),
-        pytest.param(["leave timer"], [1, 2, 3], marks=pytest.mark.long),
-        pytest.param(["set_loop", "handle_signal", "leave timer"], [1, 2, 3], marks=pytest.mark.long),
-        pytest.param(
-            ["fetch", "set_loop", "submit timer", "use_loop", "fetch"], [1, 1, 2, 3], marks=pytest.mark.long
-        ),
+        (["leave timer"], [1, 2, 3]),
+        (["set_loop", "handle_signal", "leave timer"], [1, 2, 3]),
+        (["fetch", "set_loop", "submit timer", "use_loop", "fetch"], [1, 1, 2, 3]),
     ],
 )
 def test_sync_jobs_take_their_own_loop_to_the_other_thread(project, before, counts):
@@ -199,7 +195,6 @@ def test_sync_jobs_take_their_own_loop_to_the_other_thread(project, before, coun
     assert results[-1] is False
 
 
-@pytest.mark.long
 def test_a_loop_that_runs_on_a_thread_of_the_app_is_not_handed_over(project):
     more = """
 asyncio.set_event_loop(background := asyncio.new_event_loop())

@@ -29,7 +29,6 @@ def saved(project, key):
     return [int(line) for line in (project.folder / key).read_text().split()]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_rolling", [False, True], ids=["restart", "rolling"])
 def test_the_newest_arguments_win_and_jobs_merge_unless_a_worker_disagrees(project, is_rolling):
     project.write(SOURCE, "threads")

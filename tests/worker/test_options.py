@@ -10,8 +10,6 @@ from dibs.errors import BadOption
 from dibs.system.cpus import usable_cpus
 from dibs.worker.options import WorkerOptions
 
-pytestmark = pytest.mark.core
-
 
 @pytest.mark.parametrize(
     ("option", "said"),

@@ -2,11 +2,7 @@
 
 import signal
 
-import pytest
-
 from tests.support.waiting import until
-
-pytestmark = [pytest.mark.slow, pytest.mark.core]
 
 TASKS = """
 @task
@@ -44,7 +40,6 @@ def records(project):
     return sorted(line for line in lines if line.startswith("job-"))
 
 
-@pytest.mark.long
 def test_failures_crashes_and_expiry_reach_the_file_once_and_the_console_once(project):
     project.write(TASKS + FILE_AND_CONSOLE)
     failed = project.enqueue("fail")
@@ -64,7 +59,6 @@ def test_failures_crashes_and_expiry_reach_the_file_once_and_the_console_once(pr
     assert [line.split(maxsplit=3)[3] for line in project.log_of(failed)] == ["from the task"]
 
 
-@pytest.mark.long
 def test_the_next_worker_logs_a_job_that_has_killed_its_worker(project):
     project.write(FILE_AND_CONSOLE + "@task\ndef hold():\n    (HOME / 'started').touch()\n    time.sleep(600)\n")
     job = project.enqueue("hold", crashes=2, is_suspect=True)
@@ -78,7 +72,6 @@ def test_the_next_worker_logs_a_job_that_has_killed_its_worker(project):
     assert records(project) == ["job-1 ERROR crashed"]
 
 
-@pytest.mark.long
 def test_a_crash_during_the_shutdown_is_logged_by_a_last_executor(project):
     project.write(
         FILE_AND_CONSOLE

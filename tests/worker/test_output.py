@@ -15,8 +15,6 @@ import pytest
 from dibs.worker.executor.runs.streams import escape_unprintable
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
-
 SOURCE = """
 @task
 def greet(name):
@@ -79,7 +77,6 @@ def test_a_character_that_the_output_lacks_does_not_fail_a_print(monkeypatch):
     assert output.buffer.getvalue() == b"\xe9 \\u65e5"
 
 
-@pytest.mark.long
 def test_enqueueing_at_import_is_reported_once_with_file_and_line(project):
     project.write(SOURCE + "app.on_start(lambda: greet.enqueue('hook') and None)\n[greet.enqueue(n) for n in 'ab']\n")
     file = project.folder / "jobs.py"

@@ -19,8 +19,6 @@ from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, receive, until
 from tests.support.workers import Worker
 
-pytestmark = [pytest.mark.core, pytest.mark.everyday]
-
 APP = """
 import os, pathlib, time
 from dibs import Dibs
@@ -82,7 +80,6 @@ def login(request):
     return request.getfixturevalue(f"{request.param}_login")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("flags", [(), ("--preload",)])
 def test_a_busy_worker_reconnects_with_the_new_password_and_its_supervisor_runs_no_user_code(login, tmp_path, flags):
     (tmp_path / "shop.py").write_text(APP)

@@ -6,8 +6,6 @@ from dibs import JobFailed
 from tests.support.waiting import until
 from tests.worker.conftest import MODES
 
-pytestmark = pytest.mark.core
-
 SOURCE = """
 import io, logging.config, pickle, tempfile
 from os import chdir
@@ -127,7 +125,6 @@ def test_state_is_not_restored_under_a_job_that_still_uses_it(project):
     assert "run this task with -c 1 state=working directory task=jobs.long" in worker.log
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("url", ["", "sqlite:///dibs.db"])
 def test_all_processes_of_a_worker_use_one_database(project, url):
     project.write("""

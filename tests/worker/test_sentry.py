@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.core, pytest.mark.sentry]
+pytestmark = pytest.mark.sentry
 
 SENTRY = """
 import json, sentry_sdk
@@ -69,8 +69,6 @@ def events(project):
     return sorted(map(json.loads, file.read_text().splitlines())) if file.exists() else []
 
 
-@pytest.mark.long
-@pytest.mark.slow
 def test_each_death_is_one_event_although_the_next_job_kills_the_executor(project):
     project.write(SENTRY + DEATHS)
     names = ["shared", "shared", "captured", "ashared", "ashared", "buried", "slow", "crash"]
@@ -83,7 +81,6 @@ def test_each_death_is_one_event_although_the_next_job_kills_the_executor(projec
     assert events(project) == expected
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("setup", "cause"),
     [
@@ -142,7 +139,6 @@ def threaded(card):
 """
 
 
-@pytest.mark.slow
 def test_an_exception_that_the_sdk_catches_is_one_event_without_private_values(project):
     project.write(SENTRY + CAUGHT_BY_THE_SDK)
     cards = {"public": "shown-1", "gathered": "hidden-1", "threaded": "hidden-2"}

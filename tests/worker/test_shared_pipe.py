@@ -16,8 +16,6 @@ import pytest
 from dibs.worker.jsonlog import JsonFormatter
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
-
 SOURCE = """
 printing = threading.Lock()
 
@@ -75,7 +73,6 @@ def read_until(reader, ending):
     return bytes(data).splitlines()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_lines_of_executors_their_threads_and_the_supervisor_stay_whole(project, pipe, unbuffered):
     project.write(SOURCE)

@@ -6,8 +6,6 @@ import pytest
 
 from tests.worker.conftest import MODES
 
-pytestmark = [pytest.mark.slow, pytest.mark.core]
-
 #: Python imports this before dibs, so the signal reaches a child before any code of dibs has run there.
 SITE = """
 import os, signal

@@ -10,8 +10,6 @@ from tests.support.waiting import until
 from tests.support.workers import is_alive
 from tests.worker.conftest import MODES
 
-pytestmark = pytest.mark.core
-
 FORK = """
 @task
 def fork(code):
@@ -78,7 +76,6 @@ def test_cancelling_all_asyncio_tasks_costs_the_neighbour_no_attempt(project):
     assert "cancelled asyncio tasks that it did not start" in worker.log
 
 
-@pytest.mark.long
 def test_a_background_process_is_logged_when_it_is_killed_and_survives_in_its_own_session(project):
     project.write("""
         @task
@@ -97,7 +94,6 @@ def test_a_background_process_is_logged_when_it_is_killed_and_survives_in_its_ow
     assert f"start_new_session=True pid={killed} program=sleep" in log
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("mode", MODES)
 def test_slots_time_limits_and_cancelling_work_under_gevent(project, mode):
     slots = 3 if MODES[mode][1] else 1

@@ -3,10 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
-pytestmark = pytest.mark.core
-
 SOURCE = """
 def isolate(name):
     logging.getLogger(name).addHandler(logging.StreamHandler())
@@ -41,7 +37,6 @@ def test_each_logger_that_does_not_propagate_is_named_once_and_its_lines_are_not
     assert log.count("text of audit.cards") == 2
 
 
-@pytest.mark.long
 def test_dibs_job_explains_an_empty_log(project):
     project.write(SOURCE)
     job = project.enqueue("chat")

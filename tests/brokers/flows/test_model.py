@@ -38,7 +38,6 @@ def test_states_effects_and_counts_agree_with_the_model_after_each_batch(first):
             assert table.count_steps() == len(known), seed
 
 
-@pytest.mark.long
 def test_a_dump_with_the_records_that_were_applied_meanwhile_rebuilds_the_tables():
     for seed in range(150):
         everything = random_records(seed)

@@ -16,7 +16,7 @@ from tests.brokers.postgres.clerks import ids
 from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_upkeep_fixture  # noqa: F401
 from tests.support.waiting import TIMEOUT, job, receive, until
 
-pytestmark = [pytest.mark.usefixtures("no_upkeep"), pytest.mark.everyday]
+pytestmark = pytest.mark.usefixtures("no_upkeep")
 
 BATCH = 100
 WAITING = "FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"

@@ -8,8 +8,6 @@ from dibs.errors import AccessRefused, BadURL, BrokerUnavailable, MessageTooLarg
 from tests.support.proxy import Proxy
 from tests.support.waiting import job
 
-pytestmark = pytest.mark.everyday
-
 PASSWORD = "s3cr3t"
 
 

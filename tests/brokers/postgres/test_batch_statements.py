@@ -19,8 +19,6 @@ from tests.brokers.postgres.clerks import (  # noqa: F401
 )
 from tests.brokers.postgres.filling import fill
 
-pytestmark = pytest.mark.everyday
-
 BATCH = 100
 TABLES = ["dibs.dibs_calls", "dibs.dibs_states", "dibs.dibs_finished", "dibs.dibs_bodies"]
 ROWS = """

@@ -8,8 +8,6 @@ from dibs import Dibs, Limit
 from dibs.brokers.postgres.consumer import depths
 from dibs.brokers.tables.ledger.queue_stats import Begun
 
-pytestmark = pytest.mark.everyday
-
 LISTED = "SELECT name FROM dibs.dibs_blocked_queues"
 
 

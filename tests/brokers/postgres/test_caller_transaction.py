@@ -18,8 +18,6 @@ from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_postgres import PostgresWorld
 
-pytestmark = pytest.mark.everyday
-
 SETTINGS = "SELECT name, setting FROM pg_settings WHERE name NOT LIKE 'plpgsql.%'"
 WAITING = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
 
@@ -87,7 +85,6 @@ def test_jobs_exist_only_if_the_transaction_commits(postgres_world, driver):
         assert [found.id for found in app.jobs(tags={"order": "7"}).jobs] == [job.id]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_an_error_that_aborts_the_transaction_is_raised_as_the_drivers(postgres_world, app, echo, begin, driver):
     app.control.queues()
@@ -306,7 +303,6 @@ def second_server():
         yield node
 
 
-@pytest.mark.long
 def test_a_database_of_the_same_name_on_another_server_is_refused(postgres_world, second_server, app, echo):
     second_server.sql(f"CREATE DATABASE {postgres_world.database} OWNER app")
     url = second_server.url(postgres_world.database)
@@ -321,7 +317,6 @@ def test_a_database_of_the_same_name_on_another_server_is_refused(postgres_world
         assert other.drain() == app.drain() == []
 
 
-@pytest.mark.long
 @pytest.mark.postgres
 def test_two_phase_commit_works_without_notifications_and_the_doctor_sees_it(second_server):
     with (

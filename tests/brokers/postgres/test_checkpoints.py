@@ -16,7 +16,7 @@ from tests.conformance.saving import hand_over, long_work, resumable, save, save
 from tests.support.proxy import Proxy
 from tests.support.waiting import receive, until
 
-pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
+pytestmark = pytest.mark.usefixtures("long_lease")
 
 
 def test_a_save_takes_one_statement_outside_a_transaction(postgres_world, monkeypatch):

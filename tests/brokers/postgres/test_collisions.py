@@ -12,8 +12,6 @@ from dibs import Done, Limit, RetryIn
 from tests.brokers.postgres.gate_races import open_shop_fixture, race_fixture  # noqa: F401
 from tests.brokers.postgres.lockstep import Actor, Lockstep
 
-pytestmark = pytest.mark.everyday
-
 #: In ms: how long a move and a pause last.
 MOVE, PAUSE = 20, 1500
 #: The share of an interval by which a key may catch up on late starts.
@@ -51,8 +49,6 @@ TASKS = {
     "ordered": [Rule("ordered", running=1, is_ordered=True)],
     "fair": [EACH, Rule("paced", interval=500)],
 }
-#: The other tasks get a run of their own only at night.
-EVERYDAY = {"pauses"}
 
 
 @dataclass(eq=False)
@@ -223,14 +219,12 @@ def steps(postgres_world, race, open_shop, monkeypatch):
         yield made
 
 
-@pytest.fixture(params=[1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (2, 3))])
+@pytest.fixture(params=[1, 2, 3])
 def seed(request):
     return request.param
 
 
-@pytest.mark.parametrize(
-    "kind", ["all", *(pytest.param(kind, marks=() if kind in EVERYDAY else pytest.mark.long) for kind in TASKS)]
-)
+@pytest.mark.parametrize("kind", ["all", *TASKS])
 def test_colliding_claims_break_no_rule_and_run_every_job(open_shop, steps, kind, seed):
     model = Model(open_shop(), steps, seed, ["default"] * 3 + ["other"] * 2)
     tasks = list(TASKS) if kind == "all" else [kind]
@@ -260,7 +254,6 @@ def test_colliding_claims_start_jobs_by_priority_and_then_by_age(open_shop, step
     assert steps.seen["spares"] >= 5
 
 
-@pytest.mark.long
 def test_colliding_claims_serve_tenants_in_turns(open_shop, steps, seed):
     model = Model(open_shop(), steps, seed, ["default"] * 5)
     model.shop.task("model_turns", fair="key")

@@ -14,8 +14,6 @@ from dibs.brokers.postgres.errors import ConnectionLost, Refused
 from dibs.brokers.postgres.libpq.binding import bind
 from tests.support.proxy import Proxy
 
-pytestmark = pytest.mark.everyday
-
 ADD = "INSERT INTO dibs_queues (name) VALUES (?)"
 NAMES = "SELECT name FROM dibs_queues ORDER BY name"
 SETTINGS = "SELECT current_setting('transaction_isolation'), current_setting('synchronous_commit')"
@@ -26,10 +24,8 @@ def connected(url):
 
 
 @pytest.fixture(params=["direct", "pooled"])
-def url(request, postgres_world):
-    return postgres_world.url_for(
-        port=request.getfixturevalue("pgbouncer").port if request.param == "pooled" else None
-    )
+def url(request, start_pgbouncer, postgres_world):
+    return postgres_world.url_for(port=start_pgbouncer().port if request.param == "pooled" else None)
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from tests.brokers.postgres.consumers import hold, long_lease_fixture  # noqa: F
 from tests.support.postgres_node import programs
 from tests.support.waiting import job
 
-pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
+pytestmark = pytest.mark.usefixtures("long_lease")
 
 TABLES = "SELECT oid::regclass::text FROM pg_class WHERE relnamespace = 'dibs'::regnamespace AND relkind = 'r'"
 
@@ -54,7 +54,6 @@ def test_an_upgrade_warns_if_subscribers_need_its_tables(postgres_world, caplog)
     assert "publication 'everything'" in caplog.text
 
 
-@pytest.mark.long
 def test_a_dump_without_data_gives_an_empty_broker(postgres_world):
     postgres_world.open().send([job("a")])
     dump = [programs() / "pg_dump", "--schema-only", "--clean", postgres_world.url]

@@ -1,14 +1,10 @@
 """Dead letters are counted and selected by their group without a lookup for each of them."""
 
-import pytest
-
 from dibs.model.error_groups import kind_of
 from dibs.model.message import now_ms
 from dibs.model.selection import Selection
 from tests.support.errors import die, listed, report, traceback_of
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.everyday
 
 _LETTERS = 300
 _LOOKUPS = "SELECT sum(idx_scan) FROM pg_stat_user_indexes"

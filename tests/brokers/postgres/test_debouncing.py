@@ -8,8 +8,6 @@ from dibs import Limit, Unique
 from tests.brokers.postgres.gate_races import open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday
-
 AT_ONCE = Unique(by="key", debounce=0.001)
 
 

@@ -1,14 +1,10 @@
 """The statistics count a long queue in slices, so that the worker's only connection stays available."""
 
-import pytest
-
 from dibs.brokers.postgres.consumer import depths
 from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import hold
 from tests.support.waiting import job, until
-
-pytestmark = pytest.mark.everyday
 
 DEPTHS = "SELECT queue, depth FROM dibs.dibs_minutes WHERE depth IS NOT NULL ORDER BY queue"
 

@@ -12,8 +12,6 @@ from dibs.brokers.tables import schema
 from tests.brokers.flows.model import batches, fan_out, random_records
 from tests.brokers.postgres.clerks import new_clerk_fixture  # noqa: F401
 
-pytestmark = pytest.mark.everyday
-
 TABLES = ["dibs.dibs_flows", "dibs.dibs_steps", "dibs.dibs_inputs"]
 
 

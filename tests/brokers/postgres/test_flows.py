@@ -20,8 +20,6 @@ from tests.conformance.flowing import Mill
 from tests.support.drivers import DRIVERS, connect
 from tests.support.waiting import receive
 
-pytestmark = pytest.mark.everyday
-
 COUNTS = "SELECT " + ", ".join(f"(SELECT count(*) FROM dibs.dibs_{name})" for name in ("flows", "steps", "inputs"))
 ONE = Done(b"1")
 
@@ -51,7 +49,6 @@ def state(clerk, message):
     return FlowTable(clerk.connection).steps([message.id])[message.id].state
 
 
-@pytest.mark.long
 def test_a_flow_exists_only_if_the_transaction_commits_with_every_driver(postgres_world, mill):
     for number, driver in enumerate(DRIVERS, 1):
         with connect(driver, postgres_world.url) as own:

@@ -14,8 +14,6 @@ from tests.brokers.postgres.costs import TABLES, connection_of, round_trips, ses
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import receive
 
-pytestmark = pytest.mark.everyday
-
 _ENTRIES = "SELECT sum(pg_stat_get_tuples_returned(oid)) FROM pg_class WHERE relnamespace = 'dibs'::regnamespace"
 _PAGES = """
 SELECT sum(heap_blks_hit + heap_blks_read + idx_blks_hit + idx_blks_read) FROM pg_statio_user_tables
@@ -59,7 +57,6 @@ def test_the_round_trips_of_a_claim_do_not_grow_with_its_keys(shop):
     assert min(costs) <= 5, costs  # the consumer's periodic checks use the same connection
 
 
-@pytest.mark.long
 def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(shop, session, postgres_world):
     def fill():
         shop.app.enqueue_many(shop.both.using(delay=HOUR).prepare(-n, n) for n in range(1, 1001))
@@ -95,7 +92,6 @@ def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(s
     assert {name: cost for name, cost in costs.items() if cost > 500} == {}
 
 
-@pytest.mark.long
 def test_an_old_snapshot_does_not_slow_limited_jobs(shop, session, postgres_world):
     shop.consumer.declare_limits({"api": 250})
     task = shop.limited.using(expires=HOUR)

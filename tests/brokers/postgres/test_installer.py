@@ -14,8 +14,6 @@ from dibs.errors import AccessRefused, BrokerBusy, StoreGone, StoreUnusable
 from dibs.outcome import Done
 from tests.support.waiting import TIMEOUT, job, receive, until
 
-pytestmark = pytest.mark.everyday
-
 ODD_NAME = "A \"b'; $$ $x$ \\ %s ? :c {d} dibs_é"
 ADDED_COLUMN = {"dibs_queues.added": ["ALTER TABLE dibs_queues ADD COLUMN added integer"]}
 

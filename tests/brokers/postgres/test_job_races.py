@@ -9,8 +9,6 @@ from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Released, RetryIn, Run
 from tests.brokers.postgres.clerks import HOUR, ids, messages, new_clerk_fixture, race  # noqa: F401
 
-pytestmark = pytest.mark.everyday
-
 
 def states(world):
     return dict(world.sql("SELECT id, state FROM dibs.dibs_jobs"))

@@ -14,8 +14,6 @@ from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, RetryIn, Run
 from tests.brokers.postgres.clerks import HOUR, ids, messages, new_clerk_fixture  # noqa: F401
 
-pytestmark = pytest.mark.everyday
-
 ODD, ESCAPED = "a\0\udc80é\\u0000", "a\\x00\\udc80é\\u0000"
 
 

@@ -16,8 +16,6 @@ from dibs.outcome import Dead, Done, Released, RetryIn
 from tests.brokers.postgres.clerks import HOUR, messages, new_clerk_fixture, outlast_transactions  # noqa: F401
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday
-
 MANY = 4000
 #: With this many jobs, each index has as many levels as with `MANY`.
 SOME = 700
@@ -45,7 +43,6 @@ def cost_of_a_life(clerk, **options):
     return min(clerk.work(lambda: live_one_life(clerk, **options)) for _ in range(3))  # see outlast_transactions
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_delayed", [False, True])
 def test_an_old_snapshot_does_not_make_jobs_more_expensive(postgres_world, new_clerk, is_delayed):
     clerk = new_clerk()
@@ -98,7 +95,6 @@ def cost_of_each_step(clerk, doomed):
     return costs
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("earlier", [0, MANY])
 def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(postgres_world, new_clerk, earlier):
     clerk = new_clerk()
@@ -115,7 +111,6 @@ def test_no_step_reads_other_jobs_though_the_statistics_date_from_empty_tables(p
     assert {step: cost for step, cost in costs.items() if cost > SOME / 2} == {}
 
 
-@pytest.mark.long
 def test_the_tables_stop_growing_when_jobs_are_pruned(postgres_world, new_clerk):
     clerk = new_clerk()
     sizes = []

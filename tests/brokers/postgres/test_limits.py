@@ -10,8 +10,6 @@ from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from tests.brokers.postgres.gate_races import ids, open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import receive, until
 
-pytestmark = pytest.mark.everyday
-
 
 def test_no_key_exceeds_its_limit_while_workers_compete(open_shop, race):
     shop = open_shop()

@@ -23,7 +23,7 @@ from tests.support.proxy import Proxy
 from tests.support.remote import RemoteConsumer
 from tests.support.waiting import job, receive, until
 
-pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
+pytestmark = pytest.mark.usefixtures("long_lease")
 
 
 def end_first_lease(world):
@@ -105,7 +105,6 @@ def test_a_worker_that_was_taken_for_dead_loses_its_job_and_joins_again(postgres
     assert postgres_world.sql("SELECT worker, running FROM dibs.dibs_limits") == [(3, 3)]
 
 
-@pytest.mark.long
 def test_a_worker_that_freezes_while_it_is_sent_its_jobs_is_disconnected(postgres_world):
     broker = postgres_world.open()
     broker.send([job("a", bytes(1 << 20)) for _ in range(16)])  # more than the sockets can buffer

@@ -8,7 +8,7 @@ from dibs import Dibs, Limit
 from tests.brokers.postgres.conftest import heard_before_a_last_word
 from tests.support.waiting import job
 
-pytestmark = [pytest.mark.long, pytest.mark.sweep]
+pytestmark = pytest.mark.sweep
 
 LOCKS = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
 KEYED = [{"unique": True}, {"limit": Limit("each", ordered=True).by("number")}]
@@ -28,7 +28,6 @@ def test_a_transaction_wakes_many_queues_with_few_locks(postgres_world, listener
     assert sorted(heard_before_a_last_word(postgres_world, listener)) == sorted(f"q{name}" for name in names)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, *(pytest.param(each, marks=pytest.mark.thorough) for each in KEYED)])
 def test_a_batch_can_have_more_queues_and_keys_than_the_server_has_locks(postgres_world, options):
     with closing(Dibs(postgres_world.url)) as app:

@@ -11,12 +11,9 @@ from dibs.brokers import read
 from dibs.brokers.postgres import timeouts
 from dibs.brokers.postgres.database import Database
 from dibs.errors import AccessRefused, BadURL, BrokerUnavailable
-from tests.support.pgbouncer import PgBouncer
 from tests.support.postgres_node import PostgresNode
 from tests.support.proxy import Proxy
 from tests.support.worlds_postgres import PostgresWorld
-
-pytestmark = pytest.mark.everyday
 
 HOSTILE = {
     "statement_timeout": "'1s'",
@@ -61,8 +58,6 @@ def test_the_name_of_a_host_or_folder_does_not_decide_the_error(name):
     assert (type(by_name), type(by_folder)) == (BrokerUnavailable, BrokerUnavailable)
 
 
-@pytest.mark.long
-@pytest.mark.slow
 @pytest.mark.parametrize("language", ["C", "de"])
 def test_the_language_of_the_server_does_not_decide_the_error(language, monkeypatch):
     monkeypatch.setenv("LANGUAGE", language)
@@ -118,11 +113,12 @@ def test_a_proxy_is_not_taken_for_a_pooler(postgres_world, query, is_pooled):
         ("session", "pooler=off", False),
     ],
 )
-def test_a_pooler_is_known_even_if_it_starts_a_session_for_this_login(postgres_world, mode, query, is_pooled):
-    with (
-        PgBouncer(postgres_world.node.port, pool_mode=mode) as pooler,
-        connected(f"{postgres_world.url_for(port=pooler.port)}?{query}") as connection,
-    ):
+def test_a_pooler_is_known_even_if_it_starts_a_session_for_this_login(
+    postgres_world, start_pgbouncer, mode, query, is_pooled
+):
+    pooler = start_pgbouncer(pool_mode=mode)
+
+    with connected(f"{postgres_world.url_for(port=pooler.port)}?{query}") as connection:
         assert connection.is_pooled == is_pooled
 
 
@@ -142,8 +138,8 @@ def test_a_host_may_hide_its_settings_and_sessions(postgres_world, hidden):
 
 
 @pytest.mark.parametrize("is_pooled", [False, True])
-def test_the_settings_of_the_role_do_not_reach_the_statements_of_dibs(postgres_server, request, is_pooled):
-    port = request.getfixturevalue("pgbouncer").port if is_pooled else None
+def test_the_settings_of_the_role_do_not_reach_the_statements_of_dibs(postgres_server, start_pgbouncer, is_pooled):
+    port = start_pgbouncer().port if is_pooled else None
     with closing(PostgresWorld(postgres_server, port=port)) as world:
         for name, value in HOSTILE.items():
             world.sql(f"ALTER DATABASE {world.database} SET {name} = {value}")

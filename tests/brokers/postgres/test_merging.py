@@ -73,7 +73,6 @@ def test_a_call_that_meets_a_claim_gets_a_run_of_its_own(open_shop, race):
     assert shop.start(call.result())
 
 
-@pytest.mark.everyday
 def test_a_skipping_call_that_meets_a_claim_joins_the_running_job(open_shop, race):
     shop = open_shop()
     job = shop.skipping.enqueue(1)
@@ -95,7 +94,6 @@ def test_a_call_that_meets_a_cancel_gets_a_run_of_its_own(open_shop, race):
     assert job.info().status == "cancelled"
 
 
-@pytest.mark.everyday
 def test_a_job_does_not_start_during_a_merge_and_other_jobs_do(open_shop, race):
     shop, producer = open_shop(), open_shop()
     job, other = shop.unique.enqueue(1), shop.unique.enqueue(2)
@@ -136,7 +134,6 @@ def test_a_batch_of_more_keys_than_the_server_has_locks_is_merged(open_shop, rac
     assert len(set(ids(batch.result()))) == 600
 
 
-@pytest.mark.everyday
 def test_the_server_gives_a_large_batch_more_time_than_a_frozen_client(open_shop, race, postgres_world, monkeypatch):
     shop = open_shop()
     first = shop.unique.enqueue(-1)
@@ -215,7 +212,6 @@ def test_two_workers_do_not_both_merge_a_call(open_shop, caller, race, postgres_
     assert sorted(ids(claim.result())) == sorted(stored(postgres_world)) == sorted(ids([calls[0], calls[2]]))
 
 
-@pytest.mark.everyday
 def test_a_cancel_follows_a_call_that_a_worker_is_merging(open_shop, caller, race):
     shop, canceller = open_shop(), open_shop()
     job = shop.unique.using(delay=HOUR).enqueue(1)

@@ -15,8 +15,6 @@ from tests.crash.moving import Route
 from tests.support.proxy import Proxy
 from tests.support.waiting import job, receive, until
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def route(postgres_server, tmp_path):
@@ -34,7 +32,6 @@ def take(broker):
     return [each.message.id for each in deliveries]
 
 
-@pytest.mark.long
 def test_a_batch_keeps_its_order_and_takes_few_round_trips(route):
     messages = [job("mail", task="t", priority=number % 3) for number in range(1200)]
     route.origin.send(messages)
@@ -85,7 +82,6 @@ def test_a_batch_that_a_worker_claims_first_does_not_end_the_move(route, monkeyp
     assert ([each.message.id for each in held], moved) == ([first.id], [second.id])
 
 
-@pytest.mark.long
 def test_the_jobs_of_a_dead_worker_are_moved_although_no_worker_is_left(route):
     route.app(route.origin_url).get_task("tests.crash.tasks.work").using(id="held").enqueue("held", 3600)
     worker = route.worker(route.origin_url, "-p", "1")

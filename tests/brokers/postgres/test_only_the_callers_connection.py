@@ -17,8 +17,6 @@ from tests.support.drivers import DRIVERS, connect
 from tests.support.proxy import Proxy
 from tests.support.worlds_postgres import PostgresWorld
 
-pytestmark = pytest.mark.everyday
-
 SETTINGS = "SELECT name, setting FROM pg_settings WHERE name NOT LIKE 'plpgsql.%'"
 
 

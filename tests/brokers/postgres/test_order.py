@@ -7,8 +7,6 @@ from dibs.brokers.postgres.tables.order_table import PostgresOrderTable
 from dibs.brokers.sql.gate.ordering import OrderCheck
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def shop(open_shop, monkeypatch):

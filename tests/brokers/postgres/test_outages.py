@@ -15,7 +15,7 @@ from tests.brokers.postgres.consumers import hold, long_lease_fixture, no_pollin
 from tests.support.proxy import Proxy
 from tests.support.waiting import job, receive, until
 
-pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
+pytestmark = pytest.mark.usefixtures("long_lease")
 
 
 def lose_first_answer(monkeypatch, method):

@@ -15,8 +15,6 @@ from dibs.outcome import Done
 from dibs.schedules.registrations import Registration
 from tests.support.waiting import job, receive, until
 
-pytestmark = pytest.mark.everyday
-
 #: These have a row for each worker, paused task, limit or queue, so a statement may read all of them.
 SMALL = {"dibs_workers", "dibs_catalogs", "dibs_pauses", "dibs_limits", "dibs_terms", "dibs_blocked_queues"}
 MAINTENANCE = pruner.LEFTOVERS, scheduler.PEEK, catalogs.VERSION
@@ -51,7 +49,7 @@ def test_a_plan_that_was_made_for_empty_tables_searches_no_growing_one(postgres_
 
 @pytest.mark.parametrize("is_pooled", [False, True], ids=["direct", "pgbouncer"])
 def test_a_workers_maintenance_is_prepared_unless_a_pooler_is_between(
-    postgres_world, request, monkeypatch, is_pooled
+    postgres_world, start_pgbouncer, monkeypatch, is_pooled
 ):
     sent, send = {}, PostgresConnection._send
 
@@ -60,7 +58,7 @@ def test_a_workers_maintenance_is_prepared_unless_a_pooler_is_between(
         send(connection, queued)
 
     monkeypatch.setattr(PostgresConnection, "_send", note)
-    port = request.getfixturevalue("pgbouncer").port if is_pooled else None
+    port = start_pgbouncer().port if is_pooled else None
     broker = postgres_world.open(postgres_world.url_for(port=port))
     texts = [broker._engine._database.bind(each).text for each in MAINTENANCE]
     broker.send([message := job("a", keep=0)])

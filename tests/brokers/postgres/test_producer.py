@@ -17,8 +17,6 @@ from dibs.errors import AccessRefused, BrokerBusy, HandoverUncertain, JobExists
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, job, receive, until
 
-pytestmark = pytest.mark.everyday
-
 FORKING = """
 import os, sys, dibs
 app = dibs.Dibs(sys.argv[1])
@@ -116,7 +114,6 @@ def test_a_send_inside_an_interrupted_call_does_not_join_its_transaction(postgre
         assert stored(postgres_world) == ["first", "from a signal handler"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("script", "jobs", "connections"), [(FORKING, 4, 3), (GREENLETS, 221, 2)], ids=["fork", "gevent"]
 )
@@ -160,7 +157,6 @@ def test_a_send_waits_for_a_restart(postgres_world, broker, proxy):
     assert stored(postgres_world) == ["first", "second"]
 
 
-@pytest.mark.long
 def test_a_send_leaves_a_server_that_became_read_only(postgres_world):
     node = postgres_world.node
     with node.standby() as standby:

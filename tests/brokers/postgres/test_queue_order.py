@@ -12,8 +12,6 @@ from dibs.outcome import Released
 from tests.brokers.postgres.clerks import ids, messages, new_clerk_fixture  # noqa: F401
 from tests.support.waiting import TIMEOUT, job, receive
 
-pytestmark = pytest.mark.everyday
-
 
 def delivery(queue, seq):
     return Delivery(message=job(queue), receipt=(seq, 1))
@@ -45,7 +43,6 @@ def test_requeued_jobs_keep_their_order_for_a_worker_that_has_seen_the_newer_one
     assert [job_id for _ in sent for job_id in ids(second.claim())] == ids(sent)
 
 
-@pytest.mark.long
 def test_a_requeue_does_not_read_the_earlier_ones_that_an_old_snapshot_keeps(postgres_world, new_clerk):
     def cost_after(count):
         clerk.send(messages(count))
@@ -69,7 +66,6 @@ def test_a_requeue_does_not_read_the_earlier_ones_that_an_old_snapshot_keeps(pos
         assert cost_after(4000) < 1.5 * fresh
 
 
-@pytest.mark.long
 def test_a_requeued_job_precedes_a_job_that_was_claimed_while_it_was_held(postgres_world):
     broker = postgres_world.open()
     broker.send([job("high")])

@@ -11,8 +11,6 @@ from tests.brokers.postgres.costs import connection_of, round_trips, session, sh
 from tests.brokers.postgres.gate_races import HOUR, open_shop_fixture, race_fixture  # noqa: F401
 from tests.support.waiting import receive
 
-pytestmark = pytest.mark.everyday
-
 OPTIONS = {
     "rate": {"limit": Limit("web", rate=1, per=HOUR).by("key")},
     "several": {"limit": (Limit("all", running=99), Limit("web", rate=1, per=HOUR).by("key"))},
@@ -39,7 +37,6 @@ def test_round_trips_do_not_grow_with_the_keys(shop, session, option):
     assert max(enqueue, claim, settle) <= 16
 
 
-@pytest.mark.long
 def test_no_step_reads_other_keys_though_the_statistics_date_from_empty_tables(
     shop, session, postgres_world, monkeypatch
 ):

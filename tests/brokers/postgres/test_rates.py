@@ -1,13 +1,9 @@
 """Rates, pauses and turns while several transactions run at once. The conformance suite holds their rules."""
 
-import pytest
-
 from dibs import Limit
 from dibs.brokers.postgres.tables.rate_table import PostgresRateTable
 from dibs.brokers.sql.consumer import pruner
 from tests.brokers.postgres.gate_races import HOUR, ids, open_shop_fixture, race_fixture  # noqa: F401
-
-pytestmark = pytest.mark.everyday
 
 HOURLY = Limit("web", rate=1, per=HOUR)
 

@@ -14,8 +14,6 @@ from tests.brokers.postgres.filling import fill
 from tests.support.proxy import Proxy
 from tests.support.waiting import job, receive
 
-pytestmark = pytest.mark.everyday
-
 _TABLES = ("dibs_calls", "dibs_states", "dibs_finished", "dibs_tags")
 _PAGES = """
 SELECT sum(heap_blks_hit + heap_blks_read + coalesce(idx_blks_hit + idx_blks_read, 0)) FROM pg_statio_user_tables
@@ -95,7 +93,6 @@ def fill_with(world, count):
         fill(connection, finished=count, waiting=count, now=now_ms())
 
 
-@pytest.mark.long
 def test_a_first_page_costs_the_same_however_many_jobs_there_are(postgres_world, broker):
     def measure():
         return {name: pages_of(postgres_world, broker, read) for name, read in READS.items()}
@@ -112,7 +109,6 @@ def test_a_first_page_costs_the_same_however_many_jobs_there_are(postgres_world,
     assert {name: pages for name, pages in costs.items() if max(pages) > 1.5 * pages[0] + 20} == {}
 
 
-@pytest.mark.long
 def test_reads_stay_cheap_after_a_vacuum_of_empty_tables(postgres_world, broker):
     ids = [f"job{number:09}" for number in range(480, 520)]
     reads = READS | {

@@ -15,7 +15,7 @@ from tests.brokers.postgres.consumers import HOUR, advisory_locks, hold, let_jud
 from tests.support.proxy import Proxy
 from tests.support.waiting import job, receive, until
 
-pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
+pytestmark = pytest.mark.usefixtures("long_lease")
 
 
 @pytest.fixture

@@ -58,7 +58,6 @@ def test_an_error_of_a_busy_server_buries_a_job_only_if_it_lasts(postgres_world,
     assert end_of_a_job(postgres_world, code=code, writes=DONE, times=10) == end
 
 
-@pytest.mark.everyday
 def test_a_worker_that_has_reconnected_buries_a_rejected_job_and_keeps_no_old_session(postgres_world, caplog):
     caplog.set_level("CRITICAL", "dibs.postgres")  # a captured error would keep its connection
     consumer, _ = held = hold(postgres_world)

@@ -10,8 +10,6 @@ from dibs import Dibs, JobExists, Unique
 from dibs.brokers.postgres import shared_session
 from tests.support.waiting import TIMEOUT, until
 
-pytestmark = pytest.mark.everyday
-
 OTHERS = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'dibs'"
 WAITING = "SELECT count(*) FROM pg_locks WHERE NOT granted AND locktype = 'transactionid'"
 

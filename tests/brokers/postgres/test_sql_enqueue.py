@@ -20,8 +20,6 @@ from dibs.model.message import is_its_own
 from dibs.model.names import check_id, check_queue_name
 from tests.support.sql_calls import enqueue, read_job, warnings_of
 
-pytestmark = pytest.mark.everyday
-
 HOSTILE = "'); DROP TABLE dibs.dibs_calls; -- $$ %s \\ \" é🙂"
 ORDER, POINTS = Limit("order", ordered=True), Limit("points", rate=100.5, per=60, burst=20)
 STORED = """
@@ -132,7 +130,6 @@ def keyed(app):
     return tasks
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("app", ["", 'sh"öp'], indirect=True)
 @one_database
 @given(
@@ -401,7 +398,6 @@ def test_bad_input_names_its_cause_and_stores_nothing(app, connection):
     assert count_jobs(connection) == 0
 
 
-@pytest.mark.long
 def test_arguments_over_the_limit_are_refused(app, connection):
     app.drain()
 
@@ -431,7 +427,6 @@ def test_values_at_their_limits_and_nulls_are_accepted(app, connection):
     assert [app.job(job_id).result(0) for job_id in ids] == ["a"] * 4
 
 
-@pytest.mark.long
 @one_database
 @given(st.lists(st.sampled_from(["dibs", "dead", ".", "a", "*", "#", " ", "é" * 30, "\t", "\xa0", "\u200b", "🙂"])))
 def test_sql_and_python_refuse_the_same_names(app, connection, words):

@@ -78,7 +78,6 @@ def shop(postgres_world, tmp_path, monkeypatch, request):
     assert "waiting jobs updated" not in worker.log
 
 
-@pytest.mark.everyday
 def test_an_ordered_job_waits_for_a_delayed_one_whatever_its_priority_and_producer(shop):
     first = shop.call("ordered", "a", 1, delay=3600)
     shop.app.tasks["ordered"].enqueue("a", 2)

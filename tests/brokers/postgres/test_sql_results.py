@@ -8,8 +8,6 @@ import pytest
 from dibs import Dibs, Retry
 from tests.support.sql_calls import enqueue, read_job
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def app(postgres_world):

@@ -12,8 +12,6 @@ from tests.brokers.postgres.conftest import heard_before_a_last_word
 from tests.support.sql_calls import enqueue, read_job
 from tests.support.waiting import receive, until
 
-pytestmark = pytest.mark.everyday
-
 LEVELS = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]
 MANY = "SELECT count(dibs.dibs_enqueue(%s, jsonb_build_object('number', n))) FROM generate_series(1, %s) AS n"
 #: What this transaction has done so far: rows read, rows written, and locks held.

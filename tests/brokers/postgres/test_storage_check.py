@@ -27,8 +27,7 @@ def test_the_check_passes_where_temporary_files_are_forbidden(postgres_world):
     postgres_world.open().check_storage()
 
 
-@pytest.mark.long
-def test_every_role_sees_a_full_disk_while_it_is_full(postgres_world):
+def test_every_role_sees_a_full_disk_while_it_is_full(postgres_world, root_user):
     instead = "only a volume of its own can be filled"
     with PostgresNode() as node:
         volume = node.directory / "volume"

@@ -2,15 +2,11 @@
 
 from contextlib import closing
 
-import pytest
-
 from dibs.brokers.reconciling import with_tasks
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import Catalog, TaskEntry, pack_catalog
 from tests.support.waiting import job, receive, until
-
-pytestmark = pytest.mark.everyday
 
 
 def registration(started, **queues):

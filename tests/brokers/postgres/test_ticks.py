@@ -7,7 +7,7 @@ from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from tests.brokers.postgres.gate_races import race_fixture  # noqa: F401
 from tests.schedules.stage import history, on, stage_fixture, stored  # noqa: F401
 
-pytestmark = [pytest.mark.parametrize("world", ["postgres"], indirect=True), pytest.mark.everyday]
+pytestmark = pytest.mark.parametrize("world", ["postgres"], indirect=True)
 
 
 @pytest.fixture

@@ -14,8 +14,6 @@ from dibs.model.message import now_ms
 from tests.brokers.postgres.clerks import HOUR, messages, new_clerk_fixture  # noqa: F401
 from tests.support.waiting import TIMEOUT, until
 
-pytestmark = pytest.mark.everyday
-
 MANY = fast_path._MANY
 LARGE = b"some words " * 10_000
 LATER = now_ms() + 100 * HOUR * 1000

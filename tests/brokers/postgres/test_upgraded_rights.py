@@ -97,7 +97,6 @@ def grant_to_many(schema):
     """)
 
 
-@pytest.mark.everyday
 def test_a_workers_upgrade_gives_each_role_the_rights_that_it_had(schema):
     grant_to_many(schema)
     before = schema.kinds()
@@ -193,7 +192,6 @@ def test_an_installer_that_cannot_hand_its_objects_over_grants_them_to_the_owner
     assert schema.held("app")["dibs_later"] == schema.held("app")["dibs_meta"]
 
 
-@pytest.mark.everyday
 def test_no_object_needs_more_than_the_rights_that_an_upgrade_passes_on(postgres_world):
     postgres_world.open().queues()
 

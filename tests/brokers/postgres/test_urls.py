@@ -10,8 +10,6 @@ from dibs.brokers.postgres.url_options import for_libpq
 from dibs.errors import BadURL
 from dibs.model.url import mask
 
-pytestmark = pytest.mark.everyday
-
 SECRET = "s3cr3t"
 
 

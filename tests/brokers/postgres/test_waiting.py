@@ -13,8 +13,6 @@ from dibs.errors import BrokerUnavailable, StoreGone
 from dibs.outcome import Done
 from tests.support.waiting import TIMEOUT, job, receive, until
 
-pytestmark = pytest.mark.everyday
-
 _LISTENERS = "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'waiter'"
 
 

@@ -13,7 +13,7 @@ from tests.conformance.asking import cancel_what_is_asked, snapshot
 from tests.conformance.gated import Shop
 from tests.support.waiting import TIMEOUT, job, receive, until
 
-pytestmark = [pytest.mark.usefixtures("long_lease"), pytest.mark.everyday]
+pytestmark = pytest.mark.usefixtures("long_lease")
 
 
 @pytest.mark.usefixtures("no_polling")

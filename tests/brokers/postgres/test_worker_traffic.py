@@ -15,8 +15,6 @@ from tests.brokers.postgres.consumers import HOUR, long_lease_fixture, no_pollin
 from tests.support.waiting import job, receive, until
 from tests.support.workers import Worker
 
-pytestmark = pytest.mark.everyday
-
 APP = """
 from dibs import Dibs, Every, Limit
 
@@ -176,7 +174,6 @@ def test_a_step_of_a_chain_takes_five_round_trips(postgres_world):
     assert costs.count(5) >= 9, costs
 
 
-@pytest.mark.long
 def test_a_worker_has_one_connection_whatever_it_does(postgres_world, tmp_path):
     (tmp_path / "ticking.py").write_text(APP)
     arguments = "ticking:app", "--url", postgres_world.url, "-p", "2"

@@ -65,7 +65,7 @@ def queue_of_job(world, delivery):
 @pytest.mark.parametrize(
     "definition",
     [
-        pytest.param({}, marks=pytest.mark.everyday("rabbitmq")),
+        {},
         {"dead-letter-routing-key": "dead", "max-length": 1000, "max-length-bytes": 10**6},
         {"overflow": "reject-publish"},
         {"overflow": "reject-publish-dlx"},

@@ -39,7 +39,6 @@ def has_queue(world, published):
     return world.exists(queue_of(published, Names("")))
 
 
-@pytest.mark.long
 @pytest.mark.releases
 @pytest.mark.parametrize("kind", ["plain", "unique"])
 def test_a_job_continues_after_two_kills_without_a_save_between_them_and_leaves_no_queue(world, kind):

@@ -143,7 +143,6 @@ def test_a_leader_is_woken_when_it_released_something(world: RabbitWorld, monkey
     assert select.select([consumer], [], [], TIMEOUT)[0]
 
 
-@pytest.mark.everyday
 def test_all_slots_fill_again_after_a_giving_back(world: RabbitWorld) -> None:
     broker = world.open()
     consumer = broker.consume(["a", "b"], limit=4)
@@ -213,7 +212,6 @@ def test_deliveries_take_none_of_pikas_steps(world: RabbitWorld, monkeypatch: py
     assert passed == []
 
 
-@pytest.mark.everyday
 def test_a_message_that_kills_pikas_decoder_is_delivered(world: RabbitWorld) -> None:
     broker = world.open()
     broker.declare([Queue(name="a")])
@@ -268,7 +266,6 @@ def test_a_foreign_message_that_would_act_again_is_retried_and_buried_whole(worl
     assert len(receive_exactly(broker.consume(["copies"], limit=5), 1)) == 1
 
 
-@pytest.mark.everyday
 def test_a_queue_that_is_deleted_under_a_consumer_is_made_again(world: RabbitWorld) -> None:
     broker = world.open()
     consumer = broker.consume(["a", "b"], limit=2)
@@ -285,7 +282,6 @@ def test_a_queue_that_is_deleted_under_a_consumer_is_made_again(world: RabbitWor
     consumer.settle([(held, Done()), (delivery, Done())])
 
 
-@pytest.mark.everyday
 def test_who_may_not_read_is_told_so(world: RabbitWorld, rabbit_node: Node) -> None:
     world.open().send([job("a")])
 
@@ -310,7 +306,6 @@ def test_closing_waits_for_outcomes_that_are_on_their_way(world: RabbitWorld) ->
     assert receive_nothing(broker.consume(["a"], limit=1))
 
 
-@pytest.mark.everyday
 def test_an_outcome_that_can_not_be_stored_leaves_the_job_in_its_queue(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.send([job("a", b"first"), job("a", b"second")])
@@ -360,7 +355,6 @@ def test_closing_hides_no_fault_of_what_it_waits_for(world: RabbitWorld, monkeyp
     consumer._receiver.link.close()
 
 
-@pytest.mark.everyday
 def test_a_closed_consumer_says_so(world: RabbitWorld) -> None:
     consumer = world.open().consume(["a"], limit=1)
     consumer.close()

@@ -24,8 +24,6 @@ from tests.support.waiting import TIMEOUT, receive, receive_exactly, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.support.worlds_sqlite import Process
 
-pytestmark = pytest.mark.long
-
 MANY = 10_000
 
 

@@ -55,7 +55,6 @@ def old(ids):
     return [job_id for job_id in ids if not job_id.startswith("new")]
 
 
-@pytest.mark.everyday
 def test_a_scan_ends_although_letters_arrive_after_every_batch(world):
     broker = open_empty(world)
     ids = lay(world, 150)
@@ -75,7 +74,6 @@ def test_a_scan_ends_although_letters_arrive_after_every_batch(world):
     assert found[:150] == old(seen(broker)) == ids
 
 
-@pytest.mark.long
 def test_letters_are_listed_replayed_and_dropped_while_jobs_die(world):
     broker = open_empty(world)
     ids = lay(world, 3300)

@@ -47,7 +47,6 @@ def test_every_letter_can_be_replayed_after_100_listings(world, rabbit_node, set
     assert [each.message.id for each in receive(broker.consume(["a"], limit=3), 3)] == ids
 
 
-@pytest.mark.long
 def test_pages_filters_and_ctrl_c_leave_the_other_letters_of_a_full_queue(world):
     broker = open_limited(world, {"x-delivery-limit": 1, "x-max-length": 250})
     ids = lay(world, 250)
@@ -75,7 +74,6 @@ def test_letters_of_mixed_priorities_keep_their_order(world, priorities):
     assert listings == [listings[0]] * 4
 
 
-@pytest.mark.everyday
 def test_an_operator_lists_letters_without_changing_them(world, rabbit_node):
     broker = open_limited(world, {"x-delivery-limit": 1})
     headers = {"raw": b"\xff\x00", "price": Decimal("1.5"), "at": dt.datetime(2020, 1, 2, tzinfo=dt.UTC)}
@@ -109,7 +107,6 @@ def test_a_delayed_job_whose_queue_was_deleted_survives_listings(world):
         assert [(each.message.queue, each.message.headers) for each in broker.each_dead("dibs")] == [("eu.mail", {})]
 
 
-@pytest.mark.everyday
 def test_a_listing_that_cannot_publish_costs_no_letter(world, rabbit_node):
     broker = open_limited(world, {"x-delivery-limit": 0})
     ids = lay(world, 3)

@@ -10,7 +10,7 @@ from tests.support.rabbitmq.letters import open_empty, publish, seen
 from tests.support.waiting import until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
-pytestmark = [pytest.mark.releases, pytest.mark.everyday]
+pytestmark = pytest.mark.releases
 
 
 @pytest.mark.filterwarnings("ignore:Reading the dead letters")

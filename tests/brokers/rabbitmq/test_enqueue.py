@@ -154,7 +154,6 @@ def test_an_outcome_that_is_never_answered_holds_up_no_other_for_long(
     until(lambda: outcome.is_stored)
 
 
-@pytest.mark.everyday
 def test_a_channel_is_replaced_again_and_again_while_answers_are_missing(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -188,7 +187,6 @@ def test_a_channel_is_replaced_again_and_again_while_answers_are_missing(
     until(refuse)
 
 
-@pytest.mark.everyday
 def test_a_login_that_was_refused_is_tried_again_though_nobody_asks(
     rabbit_node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -218,7 +216,6 @@ def test_a_message_whose_queue_was_deleted_makes_it_again(world: RabbitWorld) ->
     assert delivery.message.body == b"after"
 
 
-@pytest.mark.everyday
 def test_a_message_is_sent_though_the_exchange_was_deleted(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a", b"before")])
@@ -284,7 +281,6 @@ def test_a_classic_queue_is_declared_as_strangers_declare_it(world: RabbitWorld)
     assert (delivery.message.text, delivery.message.task) == ("Pune....", None)
 
 
-@pytest.mark.everyday
 def test_a_stream_is_refused(world: RabbitWorld) -> None:
     with world.channel() as channel:
         channel.queue_declare(world.stored("log"), durable=True, arguments={"x-queue-type": "stream"})
@@ -303,7 +299,6 @@ def test_who_may_not_declare_is_told_that_the_queue_is_missing(world: RabbitWorl
         broker.send([job("missing")])
 
 
-@pytest.mark.everyday
 def test_a_missing_permission_is_named(world: RabbitWorld, rabbit_node: Node) -> None:
     world.open().send([job("a")])
 
@@ -346,7 +341,6 @@ def test_a_refused_login_is_told_at_once(rabbit_node: Node, login: str) -> None:
     broker.close()
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize(
     ("place", "reason"),
     [
@@ -387,7 +381,6 @@ def test_a_limit_of_connections_is_told_and_waited_for(world: RabbitWorld, rabbi
         sending.result()
 
 
-@pytest.mark.everyday
 def test_any_host_that_answers_will_do(world: RabbitWorld, rabbit_node: Node, closed_port: int) -> None:
     url = f"amqp://guest:guest@127.0.0.1:{closed_port},127.0.0.1:{rabbit_node.port}/"
 
@@ -415,7 +408,6 @@ def test_an_address_that_no_socket_can_be_made_for_is_passed_over(
     assert "Address family not supported" in caplog.text
 
 
-@pytest.mark.everyday
 def test_too_large_is_told_before_anything_is_sent(world: RabbitWorld) -> None:
     broker = world.open()
     limit = broker.capabilities.body_bytes
@@ -429,7 +421,6 @@ def test_too_large_is_told_before_anything_is_sent(world: RabbitWorld) -> None:
     assert [queue.ready for queue in broker.queues()] == [1]
 
 
-@pytest.mark.everyday
 def test_a_lower_limit_of_the_server_is_told_and_spares_the_others(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.send([job("a")])
@@ -565,7 +556,6 @@ def test_closing_ends_an_enqueue_that_waits(world: RabbitWorld, rabbit_node: Nod
     assert isinstance(caught[0], HandoverUncertain)
 
 
-@pytest.mark.everyday
 def test_who_comes_when_the_connection_is_closed_does_not_wait(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
@@ -577,7 +567,6 @@ def test_who_comes_when_the_connection_is_closed_does_not_wait(world: RabbitWorl
         publisher._inbox.put(batch_of([job("a")], publisher.topology.names), bool)
 
 
-@pytest.mark.everyday
 def test_a_delay_beyond_the_levels_is_refused(world: RabbitWorld) -> None:
     with pytest.raises(BadOption, match="777"):
         world.open().send([job("a", delay=800 * 86400.0)])
@@ -597,7 +586,6 @@ def test_the_delay_level_that_was_made_last_is_an_empty_one(
     assert world.exists("dibs.delay.03")
 
 
-@pytest.mark.everyday
 def test_a_delayed_job_whose_queue_is_gone_is_kept(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.batch.steps_until", lambda _: 1)
     broker = world.open()
@@ -631,7 +619,6 @@ def test_a_delayed_job_for_a_dotted_queue_misses_the_queue_named_like_its_last_w
             channel.queue_delete(name)
 
 
-@pytest.mark.everyday
 def test_a_name_that_leaves_no_room_for_the_levels_is_refused(world: RabbitWorld) -> None:
     with pytest.raises(BadName, match="namespace"):
         world.open(namespace="n" * 30).send([job("q" * 180)])
@@ -643,7 +630,6 @@ def test_a_wrong_option_is_refused_before_anything_is_opened(query: str) -> None
         connect(f"amqp://guest:secret@127.0.0.1:1/?{query}")
 
 
-@pytest.mark.everyday
 def test_a_forked_child_has_a_connection_of_its_own(world: RabbitWorld) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=4)
@@ -669,7 +655,6 @@ def test_a_forked_child_has_a_connection_of_its_own(world: RabbitWorld) -> None:
     consumer.settle([(delivery, Done()) for delivery in got])
 
 
-@pytest.mark.long
 def test_what_was_sent_and_never_answered_for_is_in_doubt(world, rabbit_node):
     with (
         Proxy(rabbit_node.port) as proxy,
@@ -688,7 +673,6 @@ def test_what_was_sent_and_never_answered_for_is_in_doubt(world, rabbit_node):
     assert error.ids == ("one", "two")
 
 
-@pytest.mark.everyday
 def test_a_connection_that_is_cut_again_and_again_is_told_once(
     rabbit_node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -722,7 +706,6 @@ def test_closing_takes_seconds_where_packets_vanish(rabbit_node: Node, caplog: p
     assert not caplog.records
 
 
-@pytest.mark.everyday
 def test_an_outcome_that_is_too_large_for_the_server_holds_up_no_other(
     world: RabbitWorld, rabbit_node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -749,7 +732,6 @@ def test_an_outcome_that_is_too_large_for_the_server_holds_up_no_other(
     assert caplog.text.count("can't be stored") < 4
 
 
-@pytest.mark.everyday
 def test_a_dead_letter_without_a_place_holds_up_no_other_outcome(
     world: RabbitWorld, rabbit_node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -14,7 +14,7 @@ from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, QueueMism
 from tests.support.waiting import TIMEOUT, job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
-pytestmark = [pytest.mark.releases, pytest.mark.everyday]
+pytestmark = pytest.mark.releases
 
 
 def failure(url, method="queue_declare", **arguments):

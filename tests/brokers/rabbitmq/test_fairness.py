@@ -10,8 +10,6 @@ from dibs.outcome import Done
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def world(rabbit_node):

@@ -114,7 +114,6 @@ def test_a_flow_above_the_servers_limit_is_refused_and_leaves_no_job(mill):
     assert status(mill.app.broker, member.id) is None
 
 
-@pytest.mark.long
 def test_a_result_above_the_servers_limit_is_an_end_without_a_result(mill):
     member = mill.app.task(name="large")(noise).prepare()
     needy = mill.number.prepare(member.output)
@@ -124,7 +123,6 @@ def test_a_result_above_the_servers_limit_is_an_end_without_a_result(mill):
     assert mill.has("done", member).result is None
 
 
-@pytest.mark.long
 def test_a_fan_out_above_the_servers_limit_is_a_dead_letter(mill):
     measure = mill.app.task(name="measure")(lambda text: text[0])
     wide = mill.app.task(name="wide")(lambda: measure.prepare(noise()).output)
@@ -145,7 +143,6 @@ def test_the_ledger_gets_all_members_of_a_flow_that_exceeds_its_buffer(mill, mon
     assert len(mill.app.broker.ledger.find([member.id for member in members])) == 250
 
 
-@pytest.mark.long
 def test_a_member_that_an_older_version_replayed_into_its_queue_continues_its_flow(mill):
     mill.broken = {1}
     job = mill.total.enqueue([mill.number.prepare(1).output])
@@ -160,7 +157,6 @@ def test_a_member_that_an_older_version_replayed_into_its_queue_continues_its_fl
     assert mill.result(job) == 1
 
 
-@pytest.mark.everyday
 def test_without_a_ledger_a_running_worker_finds_the_first_flow(world, monkeypatch):
     monkeypatch.setattr(gated, "_SEARCH", Backoff(first=0.05, jitter=False))
     with ExitStack() as stack:
@@ -213,7 +209,6 @@ def counting(function, calls):
     return lambda *arguments, **options: (calls.append(arguments), function(*arguments, **options))[1]
 
 
-@pytest.mark.long
 def test_the_documented_permissions_suffice_for_flows(mill, world, rabbit_node):
     mill.result(mill.number.enqueue(mill.number.prepare(0).output))  # declares everything
     with ExitStack() as stack:
@@ -239,7 +234,6 @@ def test_the_documented_permissions_suffice_for_flows(mill, world, rabbit_node):
         mill.has("cancelled", job)
 
 
-@pytest.mark.long
 def test_reused_ids_are_new_jobs_and_show_as_they_were_given(mill):
     report = mill.app.task(name="report")(lambda day, child="child": mill.number.using(id=child).prepare(day).output)
 
@@ -255,7 +249,6 @@ def test_reused_ids_are_new_jobs_and_show_as_they_were_given(mill):
     assert (links.flow, links.waits_for.first[0].id) == ("last", "input")
 
 
-@pytest.mark.everyday
 def test_a_waiter_does_not_get_the_result_of_an_earlier_job_with_its_id(mill):
     broker, second = mill.app.broker, now_ms() // 1000 * 1000 - 1000
     broker.declare(mill.app.declared())
@@ -272,7 +265,6 @@ def test_a_waiter_does_not_get_the_result_of_an_earlier_job_with_its_id(mill):
     assert mill.app.job("report").result(TIMEOUT) == 2
 
 
-@pytest.mark.everyday
 def test_members_and_plain_jobs_keep_the_order_of_one_send(mill):
     seen = []
     book = mill.app.task(name="book", limit=Limit("account", ordered=True))(lambda entry: seen.extend([entry]))

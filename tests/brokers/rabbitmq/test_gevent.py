@@ -4,12 +4,8 @@ import subprocess
 import sys
 from contextlib import closing
 
-import pytest
-
 from tests.support.waiting import TIMEOUT
 from tests.support.worlds_rabbitmq import RabbitWorld
-
-pytestmark = pytest.mark.everyday
 
 SCRIPT = """
 from gevent import monkey; monkey.patch_all()

@@ -195,7 +195,6 @@ def test_the_leader_is_told_what_is_lost_and_what_came_back(world: RabbitWorld) 
     consumer.settle([(held, Done())])
 
 
-@pytest.mark.long
 def test_what_comes_back_to_another_one_is_run_there_and_the_losers_outcome_harms_nobody(
     world: RabbitWorld, rabbit_node: Node
 ) -> None:
@@ -238,7 +237,6 @@ def test_a_callers_own_id_that_is_used_twice_is_not_swallowed(world: RabbitWorld
     assert has_none_left(world)
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("change", [{"attempt": 2}, {"crashes": 1}, {}], ids=["attempt", "crashes", "put"])
 def test_a_job_of_the_same_id_that_was_returned_is_not_taken_for_the_lost_one(
     world: RabbitWorld, rabbit_node: Node, change: dict[str, int]
@@ -262,7 +260,6 @@ def test_a_job_of_the_same_id_that_was_returned_is_not_taken_for_the_lost_one(
     consumer.settle([(held, Done()), (again, Done())])
 
 
-@pytest.mark.everyday
 def test_a_channel_that_closes_over_a_delivery_during_a_request_is_not_a_bad_queue(world, monkeypatch, caplog):
     consume, broken = subscription.Subscription._consume, []
 
@@ -301,7 +298,6 @@ def test_a_replay_is_not_taken_for_what_was_lost(world: RabbitWorld, rabbit_node
     assert has_none_left(world)
 
 
-@pytest.mark.everyday
 def test_a_strangers_message_is_not_recognised_and_runs_again(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.declare([Queue(name="a", type="classic")])
@@ -324,7 +320,6 @@ def test_a_strangers_message_is_not_recognised_and_runs_again(world: RabbitWorld
     assert has_none_left(world)
 
 
-@pytest.mark.everyday
 def test_a_lost_job_that_is_released_is_handed_out_when_it_comes_back(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.send([job("a")])
@@ -375,7 +370,6 @@ def outcome_of(delivery: Delivery, name: str) -> Outcome:
             return Released()
 
 
-@pytest.mark.long
 def test_an_outcome_that_was_not_sent_waits_for_its_job_to_come_back(world, rabbit_node, request):
     # A ledger record could meet the alarm before the first retry, which would then not be sent either.
     broker = connect(f"{world.url}?ledger=off", namespace=world.namespace)
@@ -418,7 +412,6 @@ def test_a_suspect_is_never_given_back_by_a_return(world: RabbitWorld) -> None:
     assert held.message == again.message == last.message
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("outcome", [Released(), None])
 def test_what_speaks_against_a_suspect_is_not_forgotten_when_it_is_published_again(
     world: RabbitWorld, outcome: Released | None
@@ -450,7 +443,6 @@ def test_a_suspect_that_no_slot_is_free_for_goes_on_without_a_return(world: Rabb
     assert other.returns == 0
 
 
-@pytest.mark.everyday
 def test_what_a_consumer_sent_back_or_lost_itself_is_not_held_against_a_job(
     world: RabbitWorld, rabbit_node: Node
 ) -> None:
@@ -496,7 +488,6 @@ def test_own_returns_are_remembered_within_bounds() -> None:
     assert [returns.arrive(forgotten, 1), returns.arrive(known, 1)] == [1, 0]
 
 
-@pytest.mark.everyday
 def test_what_is_over_is_remembered_within_bounds(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.send([job("a", str(number).encode()) for number in range(200)])

@@ -64,7 +64,6 @@ def take_one_by_one(consumer, count):
     return [delivery for _ in range(count) for delivery in receive(consumer, 1)]
 
 
-@pytest.mark.everyday
 def test_slots_that_fall_free_one_by_one_need_at_most_ten_consumers(world, crowds, caplog):
     broker = world.open()
     broker.send(sent := [job("a") for _ in range(25)])
@@ -105,7 +104,6 @@ def test_long_jobs_of_eleven_queues_are_renewed_with_at_most_ten_consumers(world
     assert consumer.lost() == ()
 
 
-@pytest.mark.everyday
 def test_a_move_that_leaves_many_jobs_reads_all_with_at_most_ten_consumers(world, crowds, monkeypatch):
     broker = world.open()
     broker.send([job("a") for _ in range(40)])
@@ -126,7 +124,6 @@ def test_a_move_that_leaves_many_jobs_reads_all_with_at_most_ten_consumers(world
     assert max(crowds) == CONSUMERS
 
 
-@pytest.mark.everyday
 def test_a_job_of_the_largest_size_is_retried_dies_and_is_replayed_with_a_long_error(world):
     broker, error = world.open(), "e" * 8000
     broker.send([sent := job("a", bytes(SIZE), headers={"h": "x" * 60_000})])
@@ -171,7 +168,6 @@ def test_a_result_above_the_limit_is_replaced_by_the_reason(world, caplog, is_aw
     assert told[0].note in caplog.text
 
 
-@pytest.mark.everyday
 def test_a_cancel_and_a_record_of_many_ids_are_split(world):
     broker, ids = world.open(), [new_id() for _ in range(20_000)]
 
@@ -187,7 +183,6 @@ def recorded_ids(world, stream, kind):
     return [each for entry in world.recorded(stream) if isinstance(entry, kind) for each in entry.ids]
 
 
-@pytest.mark.everyday
 def test_a_worker_whose_report_is_above_the_limit_lists_fewer_jobs(world):
     broker, shown = world.open(), snapshot("host:7")
     running = [Running(id="j" * 200, task="t", queue="a", attempt=1, since=1)] * 100
@@ -211,7 +206,6 @@ def test_entries_lose_only_what_they_must():
     assert max(map(len, bodies)) <= 3000
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize(("queues", "delay"), [(0, None), (4, 60)])
 def test_a_queue_limit_is_named(rabbit_node, caplog, queues, delay):
     with (
@@ -230,7 +224,6 @@ def test_a_queue_limit_is_named(rabbit_node, caplog, queues, delay):
         assert "different arguments" not in caplog.text
 
 
-@pytest.mark.everyday
 def test_a_retry_that_a_queue_limit_holds_back_is_logged(rabbit_node, caplog, monkeypatch):
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.consumer.retry_publisher._FIRST_REPORT", 0.05)
     monkeypatch.setattr("dibs.brokers.rabbitmq.queues.consumer.retry_publisher._NEXT_REPORT", 3600.0)
@@ -278,7 +271,6 @@ def test_the_documented_connections_suffice_for_a_worker_and_a_producer(rabbit_n
             until(lambda: "connection limit (5) is reached" in caplog.text)
 
 
-@pytest.mark.long
 def test_a_channel_limit_is_named(rabbit_node):
     with rabbit_node.user("few", configure=".*", write=".*", read=".*") as url:
         rabbit_node.ctl("set_user_limits", "few", '{"max-channels": 0}')
@@ -287,7 +279,6 @@ def test_a_channel_limit_is_named(rabbit_node):
             broker.queues(["a"])
 
 
-@pytest.mark.everyday
 def test_the_storage_check_fails_during_an_alarm_and_stores_nothing(world, rabbit_node, monkeypatch):
     monkeypatch.setattr("dibs.brokers.rabbitmq.broker._STORAGE_TIMEOUT", TIMEOUT)
     broker = world.open()

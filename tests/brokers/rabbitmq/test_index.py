@@ -47,7 +47,6 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return tmp_path_factory.mktemp("index")
 
 
-@pytest.mark.long
 @given(seed=st.integers(0, 10**9), order=st.integers(0, 10**9))
 @settings(max_examples=100, derandomize=True, deadline=None)
 def test_entries_make_the_same_of_an_index_in_whatever_order_and_however_often_they_come(

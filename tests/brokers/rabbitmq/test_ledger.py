@@ -272,7 +272,6 @@ def test_replay_drop_and_purge_are_recorded(world: RabbitWorld) -> None:
     assert purged.queue == "a"
 
 
-@pytest.mark.everyday
 def test_a_job_that_was_not_stored_is_told_no_more_until_it_is_enqueued_again(world: RabbitWorld) -> None:
     world.open().send([job("there")])
     of_kind(world, Enqueued)  # while the stream is being created, a record can be sent twice
@@ -349,7 +348,6 @@ def test_much_that_is_told_waits_for_no_company(world: RabbitWorld, monkeypatch:
     assert len(of_kind(world, Enqueued, 4)) == 4
 
 
-@pytest.mark.everyday
 def test_threads_that_enqueue_together_share_one_wake_up_and_one_write(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -501,7 +499,6 @@ def test_long_results_are_split_over_records(world: RabbitWorld, monkeypatch: py
 # That it never stands in the way
 
 
-@pytest.mark.everyday
 def test_nothing_is_recorded_without_a_ledger(world: RabbitWorld) -> None:
     world.url += "?ledger=off"
     broker = world.open()
@@ -644,7 +641,6 @@ def test_what_waits_for_company_while_the_connection_is_lost_is_sent_by_the_next
         assert {entry.body for entry in of_kind(world, Enqueued, 3)} == {b"before", b"told later", b"behind"}
 
 
-@pytest.mark.everyday
 def test_what_is_lost_before_its_record_is_confirmed_is_recorded_once_and_settled_when_it_comes_again(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -675,7 +671,6 @@ def test_what_is_lost_before_its_record_is_confirmed_is_recorded_once_and_settle
     assert [entry.result for entry in of_kind(world, Settled)] == [b"1"]
 
 
-@pytest.mark.everyday
 def test_records_are_kept_within_bounds_and_what_is_missing_is_counted(
     world: RabbitWorld,
     rabbit_node: Node,
@@ -704,7 +699,6 @@ def test_records_are_kept_within_bounds_and_what_is_missing_is_counted(
     assert len(of_kind(world, Settled, 20 - missing)) == 20 - missing
 
 
-@pytest.mark.everyday
 def test_records_that_were_sent_and_never_confirmed_are_kept_within_bounds_too(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -762,7 +756,6 @@ def escaped(world: RabbitWorld, *names: str) -> str:
     return "^(" + "|".join(world.stored(name).replace(".", r"\.") for name in names) + ")$"
 
 
-@pytest.mark.everyday
 def test_who_may_not_write_to_the_ledger_goes_on_without_one_with_one_warning(
     world: RabbitWorld, rabbit_node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -971,7 +964,6 @@ def test_a_cancel_means_a_job_whose_producers_clock_is_ahead(
     assert list(consumer.cancelled()) == [held]
 
 
-@pytest.mark.everyday
 def test_orders_are_heeded_though_their_stream_was_deleted_under_a_consumer(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -992,7 +984,6 @@ def test_orders_are_heeded_though_their_stream_was_deleted_under_a_consumer(
     assert [entry.queue for entry in of_kind(world, QueuePause, stream="dibs.control")] == ["a"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("handover_timeout", [2.0, 30.0])
 def test_nothing_of_a_paused_queue_is_handed_out_however_long_it_takes_to_read_the_orders(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch, handover_timeout: float
@@ -1036,7 +1027,6 @@ def crashing_once(function):
     return call
 
 
-@pytest.mark.everyday
 def test_a_pause_is_heeded_although_reading_it_crashes_once(world, monkeypatch):
     broker = world.open()
     broker.pause("a")
@@ -1047,7 +1037,6 @@ def test_a_pause_is_heeded_although_reading_it_crashes_once(world, monkeypatch):
     assert consumer._receiver.control.paused == {"a"}
 
 
-@pytest.mark.everyday
 def test_a_job_is_recorded_although_declaring_the_ledger_crashes_once(world, monkeypatch):
     monkeypatch.setattr(streams, "_declare", crashing_once(streams._declare))
     message = job("a")
@@ -1057,7 +1046,6 @@ def test_a_job_is_recorded_although_declaring_the_ledger_crashes_once(world, mon
     assert of_kind(world, Enqueued)[0].id == message.id
 
 
-@pytest.mark.everyday
 def test_jobs_run_while_the_control_stream_is_down_and_pauses_count_when_it_is_back(world, monkeypatch, caplog):
     broker = world.open()
     broker.pause("b")
@@ -1081,7 +1069,6 @@ def test_cancels_are_stored_as_they_were_asked_for(world: RabbitWorld) -> None:
     assert abs(cancel.at - now_ms()) < 60_000
 
 
-@pytest.mark.everyday
 def test_who_may_not_order_anything_is_told_so(world: RabbitWorld, rabbit_node: Node) -> None:
     world.open().pause("a")
 
@@ -1100,7 +1087,6 @@ def test_options_of_the_ledger_that_make_no_sense_are_refused(query: str) -> Non
         connect(f"amqp://localhost/?{query}")
 
 
-@pytest.mark.everyday
 def test_the_limits_of_the_url_are_those_of_the_stream(world: RabbitWorld) -> None:
     world.url += "?ledger_age=12h&ledger_bytes=8000000"
     world.open().send([job("a")])
@@ -1120,7 +1106,6 @@ def test_the_limits_of_the_url_are_those_of_the_stream(world: RabbitWorld) -> No
         )
 
 
-@pytest.mark.everyday
 def test_outcomes_that_follow_each_other_share_records_and_what_the_server_waits_for_is_not_held_up(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -89,7 +89,6 @@ def test_a_queue_that_is_not_made_yet_costs_the_others_nothing(world: RabbitWorl
     assert session(consumer) is before
 
 
-@pytest.mark.everyday
 def test_a_queue_that_was_deleted_while_a_worker_was_full_costs_it_no_job(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a"), job("a")])
@@ -202,7 +201,6 @@ def test_a_queue_that_does_not_answer_holds_up_no_other(world, monkeypatch, capl
     finish(consumer, "b")
 
 
-@pytest.mark.long
 def test_a_consume_that_silences_the_connection_is_retried_on_another_one(world, monkeypatch):
     consume = PikaChannel.basic_consume
 
@@ -223,7 +221,6 @@ def test_a_consume_that_silences_the_connection_is_retried_on_another_one(world,
         finish(consumer, "a")
 
 
-@pytest.mark.everyday
 def test_a_consumer_may_have_more_queues_than_a_connection_has_channels(world, rabbit_node):
     broker, queues = world.open(), list("abcdefghijklmnopq")
     broker.declare([Queue(name=queue, type="classic") for queue in queues])
@@ -251,7 +248,6 @@ def test_a_queue_of_an_unexpected_type_is_consumed(world, caplog, kind, may_decl
     assert "PRECONDITION_FAILED - invalid arg" not in caplog.text
 
 
-@pytest.mark.everyday
 def test_a_queue_that_may_not_be_read_is_left_out_until_it_may(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.declare([Queue(name="a"), Queue(name="b")])

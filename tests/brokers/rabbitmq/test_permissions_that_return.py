@@ -2,15 +2,11 @@
 
 from contextlib import closing
 
-import pytest
-
 from dibs.brokers import connect
 from dibs.outcome import Done
 from tests.conformance.asking import snapshot
 from tests.support.rabbitmq.ledgers import named
 from tests.support.waiting import job, receive, until
-
-pytestmark = pytest.mark.everyday
 
 
 def test_records_are_stored_when_the_permission_is_back(rabbit_node, caplog):

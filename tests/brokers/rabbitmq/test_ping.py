@@ -134,7 +134,6 @@ def test_a_distant_worker_is_waited_for(world, rabbit_node, monkeypatch):
         proxy.latency = 0.0
 
 
-@pytest.mark.everyday
 def test_workers_answer_while_the_queue_that_counts_them_does_not(world, monkeypatch):
     call = Channel.call
 
@@ -170,7 +169,6 @@ def test_where_nobody_can_be_counted_all_are_heard(world: RabbitWorld, monkeypat
     assert present(world) == 0
 
 
-@pytest.mark.everyday
 def test_workers_are_counted_again_when_the_queue_for_it_was_deleted(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -187,7 +185,6 @@ def test_workers_are_counted_again_when_the_queue_for_it_was_deleted(
     assert named(broker) == ["host:1", "host:2"]
 
 
-@pytest.mark.everyday
 def test_who_can_not_be_counted_says_so_and_does_not_answer(
     world: RabbitWorld, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -218,7 +215,6 @@ def test_who_is_gone_is_neither_counted_nor_told(world: RabbitWorld, monkeypatch
     assert named(asking) == []
 
 
-@pytest.mark.long
 def test_during_an_alarm_nobody_is_waited_for_and_all_else_is_told(world: RabbitWorld, rabbit_node: Node) -> None:
     worker, broker = world.open(), world.open()
     worker.consume(["a"], limit=1).show(snapshot("host:1"))

@@ -59,7 +59,6 @@ def repeat(opened, step):
     return opened
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("writes_index", [True, False])
 def test_each_read_is_current_and_opens_no_consumer(world, opened, writes_index):
     first = world.open()
@@ -98,7 +97,6 @@ def test_a_view_of_queues_workers_limits_and_schedules_opens_no_consumer(world, 
         assert repeat(opened, step) == []
 
 
-@pytest.mark.everyday
 def test_the_cancel_of_an_older_job_is_found_after_that_of_a_newer_one(world):
     broker, old, new = world.open(), enqueued(now_ms() - 99 * HOUR), enqueued(now_ms())
     broker.ledger.refresh()
@@ -109,7 +107,6 @@ def test_the_cancel_of_an_older_job_is_found_after_that_of_a_newer_one(world):
     assert broker.ledger.job(old.id).cancel_asked is not None
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize(("room", "reuses"), [(1_000_000, True), (0, False)])
 def test_a_wait_for_the_job_of_another_process_misses_no_outcome(world, opened, monkeypatch, room, reuses):
     monkeypatch.setattr(results, "_RECENT_BYTES", room)

@@ -62,7 +62,6 @@ def place(path: Path) -> int:
         return 0
 
 
-@pytest.mark.everyday
 def test_the_few_jobs_of_a_task_are_found_without_reading_all_others(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -88,7 +87,6 @@ def test_the_few_jobs_of_a_task_are_found_without_reading_all_others(
     assert (unknown.jobs, unknown.is_cut) == ([], False)
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize(
     "is_found",
     [
@@ -171,7 +169,6 @@ def test_the_other_reader_takes_over_when_the_first_one_goes(world: RabbitWorld)
     assert writes(second)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_writing", [False, True], ids=["idle", "in the middle of writing"])
 def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_goes_on(
     world: RabbitWorld, is_writing: bool, monkeypatch: pytest.MonkeyPatch
@@ -213,7 +210,6 @@ def test_a_reader_that_is_stopped_holds_up_no_other_and_harms_nothing_when_it_go
     assert len(ids(mine)) == 2
 
 
-@pytest.mark.everyday
 def test_a_stream_that_is_made_anew_is_read_from_its_beginning(world: RabbitWorld) -> None:
     broker = world.open()
     broker.ledger.refresh()
@@ -229,7 +225,6 @@ def test_a_stream_that_is_made_anew_is_read_from_its_beginning(world: RabbitWorl
     assert ids(broker) == {job.id}
 
 
-@pytest.mark.everyday
 def test_a_stream_that_was_made_anew_meanwhile_is_told_by_what_stands_in_it(world: RabbitWorld) -> None:
     broker = world.open()
     broker.ledger.refresh()
@@ -249,7 +244,6 @@ def test_a_stream_that_was_made_anew_meanwhile_is_told_by_what_stands_in_it(worl
     assert ids(again) == {job.id for job in others}
 
 
-@pytest.mark.everyday
 def test_what_the_server_deleted_before_it_was_read_is_told(
     world: RabbitWorld, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -305,7 +299,6 @@ def test_a_forked_child_reads_by_a_connection_of_its_own(world: RabbitWorld) -> 
         assert process.heard() == "2"
 
 
-@pytest.mark.long
 def test_a_fork_waits_for_a_thread_that_reads_the_index(world: RabbitWorld) -> None:
     script = (
         "import threading\n"
@@ -382,7 +375,6 @@ def test_the_index_is_its_leaders_alone_and_its_name_tells_no_password(world: Ra
     assert "guest" not in path.name
 
 
-@pytest.mark.everyday
 def test_what_was_kept_for_long_enough_is_forgotten_though_nothing_more_is_recorded(world, monkeypatch):
     broker = world.open()
     broker.ledger.refresh()
@@ -427,7 +419,6 @@ def test_an_index_that_is_found_damaged_only_when_it_is_asked_is_made_anew(world
     assert ids(world.open()) == {job.id for job in wanted}
 
 
-@pytest.mark.everyday
 def test_what_the_reader_of_a_damaged_index_still_brings_is_not_for_the_new_one(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -459,7 +450,6 @@ def test_what_the_reader_of_a_damaged_index_still_brings_is_not_for_the_new_one(
     assert len(brought) == 2
 
 
-@pytest.mark.everyday
 def test_an_index_that_is_removed_under_its_reader_is_made_anew(world: RabbitWorld) -> None:
     job = enqueue_entry()
     broker = world.open()
@@ -472,7 +462,6 @@ def test_an_index_that_is_removed_under_its_reader_is_made_anew(world: RabbitWor
     assert ids(broker) == {job.id}
 
 
-@pytest.mark.everyday
 def test_a_database_that_is_no_index_is_refused_and_not_made_one(world: RabbitWorld, tmp_path: Path) -> None:
     path = tmp_path / "other.db"
     with contextlib.closing(sqlite3.connect(path)) as other:

@@ -72,7 +72,6 @@ def test_requeues_do_not_hide_a_job_that_kills_workers(world):
     assert (marked.is_suspect, marked.returns, marked.crashes) == (True, 0, 0)
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("obstacle", ["no binding", "full queue"])
 def test_a_message_that_cannot_be_copied_is_requeued(world, monkeypatch, obstacle):
     monkeypatch.setattr(records, "_TIMEOUT", 0.1)

@@ -153,7 +153,6 @@ def test_what_can_not_be_published_back_when_its_worker_ends_comes_back_from_the
         channel.queue_delete(lease(world, consumer, "a"))
 
 
-@pytest.mark.everyday
 def test_what_a_dead_worker_held_by_a_lease_goes_to_another_one_as_it_was(
     world: RabbitWorld, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -183,7 +182,6 @@ def test_what_a_dead_worker_held_by_a_lease_goes_to_another_one_as_it_was(
         channel.queue_delete(lease(world, consumer, "a"))
 
 
-@pytest.mark.everyday
 def test_what_a_dead_worker_held_of_a_strangers_queue_goes_back_there(
     world: RabbitWorld, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -220,7 +218,6 @@ def end_without_a_word(consumer: RabbitConsumer) -> None:
     link.post(cut)
 
 
-@pytest.mark.long
 def test_copies_that_take_long_on_a_slow_network_do_not_go_back_meanwhile(
     world: RabbitWorld, rabbit_node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -272,7 +269,6 @@ def test_a_job_whose_outcome_can_not_be_stored_is_renewed_until_it_can(
     assert len(broker.dead("a", limit=2)) == 1
 
 
-@pytest.mark.everyday
 def test_a_job_whose_retry_could_never_be_stored_comes_back_as_it_was(
     world: RabbitWorld, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -295,7 +291,6 @@ def test_a_job_whose_retry_could_never_be_stored_comes_back_as_it_was(
         channel.queue_delete(lease(world, consumer, "a"))
 
 
-@pytest.mark.everyday
 def test_who_may_not_declare_a_queue_renews_as_its_own_limit_is_unknown(
     world: RabbitWorld, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -331,7 +326,6 @@ def test_short_jobs_are_not_renewed(world: RabbitWorld, caplog: pytest.LogCaptur
     assert renewals(caplog) <= stalls
 
 
-@pytest.mark.everyday
 def test_who_may_not_make_a_lease_queue_is_told_what_to_set_and_goes_on(
     world: RabbitWorld, rabbit_node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -392,7 +386,6 @@ def test_a_worker_says_once_that_the_server_limits_running_times(
     assert [record.levelname for record in said] == (["INFO"] if server.startswith("RabbitMQ 3.1") else [])
 
 
-@pytest.mark.everyday
 def test_a_connection_that_is_lost_as_a_lease_ends_comes_back(world: RabbitWorld) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=1)

@@ -10,7 +10,7 @@ from dibs.errors import DibsError
 from dibs.outcome import Done, RetryIn
 from tests.support.waiting import TIMEOUT, job, receive, until
 
-pytestmark = [pytest.mark.everyday, pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)]
+pytestmark = pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
 
 
 @pytest.fixture
@@ -74,7 +74,6 @@ def test_a_consumer_outlives_the_publisher_whose_thread_it_uses(broker):
     until(lambda: not publisher._loop.is_alive)
 
 
-@pytest.mark.long
 def test_a_blocked_publisher_stalls_no_acknowledgement_or_heartbeat(world, rabbit_node, monkeypatch):
     monkeypatch.setattr("dibs.brokers.rabbitmq.amqp.login.HEARTBEAT", 6)
     broker = world.open()

@@ -57,7 +57,6 @@ def test_an_enqueue_outlasts_a_silent_channel(broker, rabbit_node, caplog, count
     assert "The server stopped confirming messages" in caplog.text
 
 
-@pytest.mark.long
 def test_callers_that_give_up_early_do_not_hide_a_silent_channel(broker, rabbit_node):
     producer = broker._producer()
     watch_closely(producer, 2.0)
@@ -73,7 +72,6 @@ def test_callers_that_give_up_early_do_not_hide_a_silent_channel(broker, rabbit_
         until(is_stored)
 
 
-@pytest.mark.everyday
 def test_a_retry_outlasts_a_silent_channel(broker, rabbit_node):
     producer, consumer = broker._producer(), broker.consume(["a"], limit=1)
     (delivery,) = receive(consumer, 1)
@@ -85,7 +83,6 @@ def test_a_retry_outlasts_a_silent_channel(broker, rabbit_node):
         assert [(each.message.id, each.message.attempt) for each in receive(consumer, 1)] == [("first", 2)]
 
 
-@pytest.mark.everyday
 def test_the_ledger_outlasts_a_silent_channel(broker, rabbit_node):
     journal = broker._producer().journal
     watch_closely(journal)
@@ -107,7 +104,6 @@ def send_until(broker, is_blocked):
     until(attempt)
 
 
-@pytest.mark.everyday
 def test_an_alarm_is_not_a_silent_channel(broker, rabbit_node):
     producer = broker._producer()
 
@@ -123,7 +119,6 @@ def test_an_alarm_is_not_a_silent_channel(broker, rabbit_node):
         assert producer.link.run(report_silence, TIMEOUT, "testing") == (True, False)
 
 
-@pytest.mark.everyday
 def test_an_alarm_does_not_make_the_ledger_replace_its_channel(broker, rabbit_node):
     producer = broker._producer()
     journal = producer.journal

@@ -138,7 +138,6 @@ def test_a_counted_entry_that_never_arrives_is_not_awaited_for_ever(miscounted, 
     assert miscounted.end() == 0
 
 
-@pytest.mark.everyday
 def test_a_question_that_times_out_leaves_no_channel_open(miscounted):
     async def count_channels(connection):
         return len(connection._channels)
@@ -180,7 +179,6 @@ def test_what_was_said_before_a_time_is_passed_over(stream: Stream) -> None:
     assert found == newest
 
 
-@pytest.mark.everyday
 def test_a_stream_that_is_deleted_under_its_reader_ends_it(stream: Stream) -> None:
     ended: list[BaseException] = []
 

@@ -24,7 +24,6 @@ def world(rabbit_node):
         yield made
 
 
-@pytest.mark.everyday
 def test_exclusive_queues_and_streams_do_not_stop_the_others(world, caplog):
     broker = world.open()
     with world.channel() as channel:
@@ -46,7 +45,6 @@ def test_exclusive_queues_and_streams_do_not_stop_the_others(world, caplog):
     assert len(receive(broker.consume(["good", "locked"], limit=2), 2)) == 2
 
 
-@pytest.mark.everyday
 def test_a_silent_queue_is_not_asked_again_until_it_answers(world, monkeypatch):
     broker, declare = world.open(), probe._declare
     broker.declare([Queue(name="good"), Queue(name="silent")])

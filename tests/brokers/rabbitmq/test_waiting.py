@@ -141,7 +141,6 @@ def test_what_was_told_before_anybody_asked_is_remembered(world: RabbitWorld) ->
     assert made._watcher._live is None
 
 
-@pytest.mark.everyday
 def test_of_what_was_forgotten_the_stream_is_asked(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replies, "_REMEMBERED", 2)
     broker = world.open()
@@ -186,7 +185,6 @@ def test_what_ends_while_the_connection_is_gone_is_found_when_it_is_back(world: 
     assert result(future) == b"after"
 
 
-@pytest.mark.everyday
 def test_a_job_that_ends_while_there_is_no_reply_queue_is_found_in_the_stream(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -218,7 +216,6 @@ def test_a_rare_heartbeat_makes_a_connection_count_as_lost_for_longer(world: Rab
         assert made._lost_at <= now_ms() - 300_000
 
 
-@pytest.mark.everyday
 def test_a_reply_queue_that_a_lost_connection_still_has_is_replaced(world: RabbitWorld) -> None:
     broker = world.open()
     made = replies_of(broker)
@@ -237,7 +234,6 @@ def test_a_reply_queue_that_a_lost_connection_still_has_is_replaced(world: Rabbi
         assert made._queue != taken
 
 
-@pytest.mark.long
 def test_a_job_that_ends_while_it_is_replayed_is_over(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     broker = world.open()
     message = job("a", b"1")
@@ -277,7 +273,6 @@ def test_who_waits_by_the_stream_is_told_though_it_was_deleted_meanwhile(world: 
     assert result(future) == b"1"
 
 
-@pytest.mark.everyday
 def test_a_job_with_an_id_of_the_caller_that_is_over_and_forgotten_is_told_so(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a", id="order-1", keep=0.0)])
@@ -334,7 +329,6 @@ def test_a_job_that_is_tried_again_is_not_over_for_who_is_told_by_the_reply_queu
     assert result(future) == b"2"
 
 
-@pytest.mark.everyday
 def test_who_asks_for_a_job_that_was_replayed_is_told_of_its_new_end(world: RabbitWorld) -> None:
     broker = world.open()
     replies_of(broker)
@@ -388,7 +382,6 @@ def test_who_may_not_make_a_queue_finds_the_ends_in_the_stream(world: RabbitWorl
         broker.close()
 
 
-@pytest.mark.everyday
 def test_who_may_neither_make_a_queue_nor_read_the_stream_is_told_that_instead_of_waiting(
     world: RabbitWorld, rabbit_node: Node
 ) -> None:
@@ -433,7 +426,6 @@ def test_a_producer_waits_with_the_rights_that_the_guide_names(world: RabbitWorl
         broker.close()
 
 
-@pytest.mark.everyday
 def test_many_unknown_jobs_of_others_are_asked_for_together(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -472,7 +464,6 @@ def test_an_error_of_the_system_is_told_to_who_asks_and_not_to_who_asks_next(
     assert made.watch("unknown", is_ours=False).result(TIMEOUT) is None
 
 
-@pytest.mark.everyday
 def test_an_error_of_the_system_is_told_to_those_who_have_no_answer_yet(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -503,7 +494,6 @@ def test_uwsgi_without_a_master_has_no_thread_until_it_has_become_a_worker(world
         assert [process.heard(), process.heard()] == ["False", "True"]
 
 
-@pytest.mark.everyday
 def test_the_master_of_uwsgi_has_no_thread_until_it_waits_for_a_result(world: RabbitWorld) -> None:
     script = (
         "import threading, types\n"
@@ -523,7 +513,6 @@ def test_the_master_of_uwsgi_has_no_thread_until_it_waits_for_a_result(world: Ra
         assert process.heard() == "b'7'"
 
 
-@pytest.mark.everyday
 def test_who_still_waits_when_the_broker_is_closed_is_told_so(world: RabbitWorld) -> None:
     broker = world.open()
     message = job("a")

@@ -12,7 +12,7 @@ from tests.conformance.gated import Shop
 from tests.conformance.saving import HOUR, hand_over, long_work, save, saved, snooze, start, values
 from tests.support.waiting import receive
 
-pytestmark = [pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True), pytest.mark.everyday]
+pytestmark = pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)
 
 
 def test_a_note_is_stored_at_once_and_outlasts_its_consumer(world):

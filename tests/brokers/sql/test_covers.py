@@ -17,7 +17,6 @@ def mill(request):
         yield Mill(app)
 
 
-@pytest.mark.everyday
 def test_the_lines_of_many_covered_keys_rest_until_their_jobs_have_ended(mill, monkeypatch):
     monkeypatch.setattr(choosing, "_CROWD", 2)
     monkeypatch.setattr(timers, "_COVERED_REST", 3_600_000)

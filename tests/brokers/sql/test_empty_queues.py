@@ -23,7 +23,7 @@ from tests.support.waiting import job, receive
 EMPTY = 1000
 MINUTES = count(60_000, 60_000)
 
-pytestmark = [pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True), pytest.mark.everyday]
+pytestmark = pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)
 
 
 @pytest.fixture

@@ -13,8 +13,6 @@ from tests.support.errors import die, listed, report, retry
 from tests.support.sql_tables import count_rows, write
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture(params=["memory", "postgres"])
 def broker(request):

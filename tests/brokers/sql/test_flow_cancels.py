@@ -70,7 +70,6 @@ def test_no_transaction_cancels_a_whole_large_flow(mill, changes, shape, command
     assert mill.app.broker.flows.summary().unfinished_jobs == 0
 
 
-@pytest.mark.everyday
 def test_a_worker_completes_the_cancel_of_a_caller_that_has_died(mill, monkeypatch):
     monkeypatch.setattr(admin, "complete_cancels", lambda *_: None)
     cleanups = [mill.finish.prepare([mill.number.prepare(1).ended]) for _ in range(SIZE)]

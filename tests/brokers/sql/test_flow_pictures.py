@@ -14,8 +14,6 @@ from tests.conftest import make_world
 from tests.support.flow_tables import count_rows, prune, with_letter, writing
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday
-
 STEPS, PICTURES = ("dibs_flows", "dibs_steps", "dibs_inputs"), ("dibs_pictures", "dibs_picture_steps")
 DAY = 86_400_000
 

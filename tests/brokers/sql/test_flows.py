@@ -17,8 +17,6 @@ from tests.conftest import make_world
 from tests.support.flow_tables import count_rows
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.everyday
-
 TABLES = ("dibs_flows", "dibs_steps", "dibs_inputs")
 
 
@@ -163,7 +161,6 @@ def test_a_move_leaves_unfinished_flows_and_takes_the_letters_of_finished_ones(m
     assert (mill.result(stalled), mill.result(unfinished)) == (1, 3)
 
 
-@pytest.mark.long
 def test_ends_that_another_program_recorded_are_found_page_by_page(local, tmp_path, monkeypatch):
     monkeypatch.setattr(older_versions, "_SWEPT_AT_ONCE", 3)
     monkeypatch.setattr(older_versions, "_COMPARE_EVERY", 0)

@@ -19,8 +19,6 @@ from tests.support.errors import die, report, retry, traceback_of
 from tests.support.sql_tables import count_rows, write
 from tests.support.waiting import job
 
-pytestmark = pytest.mark.everyday
-
 KINDS = [f"shop.{letter}Error" for letter in "ABCDEFGHIJKLMNOPQRST"]
 
 

@@ -24,7 +24,6 @@ def shop(world):
         yield made
 
 
-@pytest.mark.everyday
 def test_each_job_is_handed_over_once_although_workers_come_and_go(shop):
     task = shop.produce()
     jobs = shop.app.enqueue_many(task.prepare(number) for number in range(2 * BATCH_JOBS + 1))
@@ -50,7 +49,6 @@ def test_a_batch_is_bounded_by_bytes(shop):
     assert len(shop.start(*jobs).message.body) > BATCH_BYTES // 2
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("is_taken", [False, True])
 @pytest.mark.parametrize("has_keys", [False, True])
 def test_a_plain_job_that_is_claimed_during_the_pass_is_not_overtaken(shop, has_keys, is_taken):

@@ -36,7 +36,6 @@ def compare_batches(shop, options, consumer, work_of):
     return [work_of(step) for _ in range(8)][-1] / first
 
 
-@pytest.mark.long
 @each_change
 def test_a_batch_on_sqlite_does_not_grow_with_the_backlog(options):
     def instructions(action):

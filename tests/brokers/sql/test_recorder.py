@@ -14,8 +14,6 @@ from dibs.outcome import Done, Run
 from tests.conftest import make_world
 from tests.support.waiting import job, receive, until
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture(params=["sqlite", "postgres"])
 def broker(request):

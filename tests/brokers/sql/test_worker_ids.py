@@ -12,7 +12,7 @@ from tests.support.waiting import job, receive, until
 
 LAST = 2**23 - 1
 
-pytestmark = [pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True), pytest.mark.everyday]
+pytestmark = pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)
 
 
 def sql(world, statement):

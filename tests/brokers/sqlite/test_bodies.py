@@ -20,8 +20,6 @@ from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn
 from tests.support.waiting import job, receive
 from tests.support.worlds_sqlite import SqliteWorld
 
-pytestmark = pytest.mark.core
-
 LARGE = b"x" * (BODY_BYTES + 1)
 
 

@@ -7,8 +7,6 @@ import pytest
 
 from dibs import Dibs
 
-pytestmark = pytest.mark.core
-
 PRAGMAS = ("wal_autocheckpoint", "busy_timeout", "synchronous", "secure_delete", "foreign_keys", "temp_store")
 
 

@@ -32,8 +32,6 @@ from tests.support.query_plans import uses
 from tests.support.waiting import job, receive
 from tests.support.worlds_sqlite import SqliteWorld
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def broker(tmp_path: Path) -> Iterator[SqlBroker]:

@@ -9,8 +9,6 @@ from dibs.errors import BrokerUnavailable
 from tests.support.waiting import TIMEOUT, job, until
 from tests.support.worlds_sqlite import SqliteWorld
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def broker(tmp_path):

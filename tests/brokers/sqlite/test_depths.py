@@ -13,8 +13,6 @@ from tests.support.threadless import no_threads
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import SqliteWorld
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[SqliteWorld]:

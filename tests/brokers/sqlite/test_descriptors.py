@@ -1,10 +1,6 @@
 """A process without free file descriptors is told so."""
 
-import pytest
-
 from tests.support.worlds_sqlite import Process
-
-pytestmark = pytest.mark.core
 
 SCRIPT = """
 import gc, resource

@@ -7,7 +7,7 @@ import pytest
 from dibs import BrokerError, Done
 from tests.support.waiting import job, receive
 
-pytestmark = [pytest.mark.core, pytest.mark.parametrize("world", ["sqlite"], indirect=True)]
+pytestmark = pytest.mark.parametrize("world", ["sqlite"], indirect=True)
 
 FAILING = "SELECT * FROM missing"
 

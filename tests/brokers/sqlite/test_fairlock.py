@@ -15,8 +15,6 @@ from dibs.brokers.sqlite.storage.errors import Busy
 from dibs.brokers.sqlite.storage.fair_lock import FairLock
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def lines(tmp_path: Path) -> Iterator[tuple[FairLock, FairLock]]:

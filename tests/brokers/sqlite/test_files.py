@@ -11,8 +11,6 @@ import pytest
 from dibs.brokers.sqlite.storage import files as files_module
 from dibs.brokers.sqlite.storage.files import Files
 
-pytestmark = pytest.mark.core
-
 SUFFIXES = ["", "-wal", "-shm"]
 
 

@@ -8,8 +8,6 @@ import pytest
 from tests.support.waiting import TIMEOUT
 from tests.support.workers import ROOT
 
-pytestmark = pytest.mark.core
-
 SCRIPT = """
 import os, signal, sys, threading, time
 import dibs
@@ -38,6 +36,9 @@ print(os.waitstatus_to_exitcode(os.wait()[1]))
 
 BESIDE = """
 import ctypes, os, sqlite3, sys, threading
+# Runs after dibs has waited for the program's write lock. dibs cannot see the mutexes that SQLite then still holds.
+is_committing = threading.Event()
+os.register_at_fork(before=lambda: is_committing.is_set() and thread.join())
 import dibs
 from dibs.brokers.sqlite import caller_transaction
 from dibs.brokers.sqlite.storage import forking, space, store
@@ -61,6 +62,7 @@ def enqueue_in():
     connection = sqlite3.connect(app.broker.location)
     app.enqueue_in(connection, [work.prepare()])
     stop()
+    is_committing.set()
     connection.commit()
 
 job = work.enqueue()
@@ -100,7 +102,6 @@ def run(script, directory, *arguments):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT, check=True).stdout
 
 
-@pytest.mark.long
 def test_a_child_that_is_forked_during_the_first_call_can_enqueue(tmp_path):
     assert run(SCRIPT, tmp_path) == "0\n"
 

@@ -11,8 +11,6 @@ from dibs.system.polling import is_readable
 from tests.conformance.gated import API, Shop, work
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def shop(tmp_path):

@@ -29,8 +29,6 @@ from tests.support.threadless import no_threads
 from tests.support.waiting import TIMEOUT, job, receive, until
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
-pytestmark = pytest.mark.core
-
 _WAIT = "say(repr(broker.ledger.watch(sys.stdin.readline().strip(), is_ours=False).result(20).result))"
 _HOLD_AND_SHOW = """
 from tests.conformance.asking import snapshot

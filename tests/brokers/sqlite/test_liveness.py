@@ -25,8 +25,6 @@ from dibs.system.fifos import REPORTS_DEATHS, poke
 from tests.support.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
-pytestmark = pytest.mark.core
-
 _HOLD = """
 consumer = broker.consume(["a"], limit=9)
 held = receive(consumer, 2)

@@ -11,8 +11,6 @@ from dibs import BrokerBusy, Dibs
 from dibs.brokers.sqlite.storage import transactions
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
-
 READ, WRITE = "SELECT id FROM orders", "INSERT INTO orders VALUES (4)"
 
 

@@ -13,8 +13,6 @@ from tests.conformance.asking import a_run
 from tests.support.waiting import job, receive
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
-pytestmark = pytest.mark.core
-
 _HOLD = """
 held = receive(broker.consume(["a"], limit=9), 1)
 say(len(held))

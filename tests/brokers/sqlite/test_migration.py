@@ -21,8 +21,6 @@ from tests.conformance.asking import status
 from tests.support.waiting import job, receive
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
-pytestmark = pytest.mark.core
-
 #: What each version's jobs are inserted by.
 _ADD = {
     1: """
@@ -176,7 +174,6 @@ def test_a_process_of_the_old_version_is_told_and_changes_nothing(
     assert [queue.name for queue in world.open().queues()] == ["a"]
 
 
-@pytest.mark.long
 def test_many_that_open_the_file_at_once_migrate_it_once(world: SqliteWorld, older: int) -> None:
     refill(world, older, 2000)
     script = "sys.stdin.readline(); broker.queues(); say(broker.ledger.job('ready').status)"

@@ -14,8 +14,6 @@ from dibs.brokers.sqlite.storage import transactions
 from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_sqlite import Process
 
-pytestmark = pytest.mark.core
-
 WRITE = "INSERT INTO orders VALUES (1)"
 
 

@@ -17,8 +17,6 @@ from tests.support.rooted import as_root
 from tests.support.waiting import job
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
-pytestmark = pytest.mark.core
-
 NOBODY = 65534
 
 #: Waits for a job that it ends itself, not as root: to root no file is closed.
@@ -68,9 +66,7 @@ def test_a_waiter_that_may_not_open_a_slot_takes_the_next_one(world: SqliteWorld
     assert wait_as_nobody(world, is_closed=True) == "b'42' 1"
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(os.getuid() != 0, reason="only root may give files away")
-def test_what_root_makes_beside_a_database_is_its_owners(world: SqliteWorld) -> None:
+def test_what_root_makes_beside_a_database_is_its_owners(world: SqliteWorld, root_user) -> None:
     world.path.touch(mode=0o600)
     os.chown(world.path, NOBODY, NOBODY)
     broker = world.open()
@@ -128,8 +124,7 @@ except Exception as error:
         return process.heard()
 
 
-@pytest.mark.slow
-def test_a_database_that_root_creates_belongs_to_the_owner_of_its_directory(world):
+def test_a_database_that_root_creates_belongs_to_the_owner_of_its_directory(world, root_user):
     as_root("chown", f"{NOBODY}:{NOBODY}", str(world.path.parent), otherwise="nobody else may give files away")
     script = f"from dibs.brokers import connect; connect({world.url!r}).queues()"
 
@@ -142,9 +137,8 @@ def test_a_database_that_root_creates_belongs_to_the_owner_of_its_directory(worl
         as_root("chown", "-R", str(os.getuid()), str(world.path.parent), otherwise="nobody else may give files away")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["", "-run"])
-def test_a_file_that_belongs_to_root_gets_the_command_that_hands_it_over(world, suffix):
+def test_a_file_that_belongs_to_root_gets_the_command_that_hands_it_over(world, root_user, suffix):
     world.open().queues()
     world.restart()
     as_root("chown", "-R", "0", f"{world.path}{suffix}", otherwise="nobody else may take files")
@@ -153,24 +147,22 @@ def test_a_file_that_belongs_to_root_gets_the_command_that_hands_it_over(world, 
 
     as_root("chown", "-R", str(os.getuid()), f"{world.path}{suffix}", otherwise="nobody else may take files")
     assert f"{world.path}{suffix} belongs to root" in said
-    assert said.endswith(f"sudo chown -R {os.getuid() or NOBODY} {world.path}*")
+    assert said.endswith(f"sudo chown -R {NOBODY} {world.path}*")
 
 
-@pytest.mark.slow
-def test_the_doctor_hands_a_database_that_root_restored_back_to_its_user(world):
+def test_the_doctor_hands_a_database_that_root_restored_back_to_its_user(world, root_user):
     world.open().queues()
     world.restart()
-    as_root("chown", "-R", str(os.getuid() or NOBODY), f"{world.path}-run", otherwise="nobody else may take files")
+    as_root("chown", "-R", str(NOBODY), f"{world.path}-run", otherwise="nobody else may take files")
     as_root("chown", "0", str(world.path), otherwise="nobody else may take files")
 
     findings = diagnose(DoctorSnapshot(diagnostics=world.open().examine(), now=0, version="1.0"))
 
     advice = {each.mend.split("  #")[0] for each in findings if each.name == "file-access"}
-    assert advice == {f"sudo chown -R {os.getuid() or NOBODY} {world.path}*"}
+    assert advice == {f"sudo chown -R {NOBODY} {world.path}*"}
 
 
-@pytest.mark.slow
-def test_a_directory_that_root_made_for_its_database_is_named_too(world):
+def test_a_directory_that_root_made_for_its_database_is_named_too(world, root_user):
     world.open().queues()
     world.restart()
     as_root("chmod", "755", str(world.path.parent), otherwise="nobody else may take files")

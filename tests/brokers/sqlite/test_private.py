@@ -19,8 +19,6 @@ from tests.conformance.saving import hand_over, long_work, save
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import SqliteWorld
 
-pytestmark = pytest.mark.core
-
 SECRET = b"s3cr3t!!"
 
 

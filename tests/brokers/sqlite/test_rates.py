@@ -15,8 +15,6 @@ from dibs.model.keys import Terms
 from tests.conformance.gated import Shop
 from tests.support.waiting import receive, until
 
-pytestmark = pytest.mark.core
-
 HOUR = 3600
 HOURLY = Limit("hourly", rate=1, per=HOUR)
 BOOKS = Limit("books", ordered=True)

@@ -12,8 +12,6 @@ from dibs import Dibs
 from tests.sweeps.calls import points_of, run_until
 from tests.sweeps.interrupting import Interruption
 
-pytestmark = pytest.mark.core
-
 WRITE = sqlalchemy.text("INSERT INTO orders VALUES (1)")
 
 

@@ -33,8 +33,6 @@ from dibs.model.message import Message, now_ms
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[SqliteWorld]:
@@ -563,7 +561,6 @@ for number in range(100_000):
         world.path.unlink()
 
 
-@pytest.mark.long
 def test_writers_of_several_processes_all_get_their_turns(world: SqliteWorld) -> None:
     script = "for _ in range(100): broker.send([job('a')])"
     processes = [Process(world.url, script) for _ in range(4)]

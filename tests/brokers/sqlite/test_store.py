@@ -29,8 +29,6 @@ from dibs.system.mounts import filesystem_of
 from tests.support.waiting import job, receive
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[SqliteWorld]:

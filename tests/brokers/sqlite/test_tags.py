@@ -19,8 +19,6 @@ from dibs.model.selection import TagFilter
 from tests.conformance.asking import found, paged
 from tests.support.waiting import job
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def app(tmp_path):

@@ -13,8 +13,6 @@ from dibs.errors import StoreGone
 from tests.support.waiting import job
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
-pytestmark = pytest.mark.core
-
 #: Sends three jobs; when told, another one, and says how that went; ends with its input.
 _SENDER = """
 from dibs.errors import StoreGone

@@ -13,8 +13,6 @@ from dibs.ledger.task_tally import TaskTally
 from tests.conftest import make_world
 from tests.support.sql_tables import ADD_MINUTE
 
-pytestmark = pytest.mark.everyday
-
 NOW = 20_000 * DAY + 5 * HOUR
 
 

@@ -17,8 +17,6 @@ from tests.support.waiting import job, receive, until
 from tests.tools.doctor.conftest import QUEUE, on_sqlite
 from tests.tools.doctor.looking import show
 
-pytestmark = pytest.mark.long
-
 on_rabbitmq = pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
 
 

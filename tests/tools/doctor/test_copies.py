@@ -14,8 +14,6 @@ from tests.support.postgres_node import programs
 from tests.support.waiting import job, receive
 from tests.tools.doctor.looking import found, look
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
-
 BEHIND = "ALTER TABLE dibs.dibs_calls ALTER seq RESTART"
 
 

@@ -67,7 +67,6 @@ def test_jobs_that_nobody_consumes_are_a_problem(shared_world: World) -> None:
     assert "1 job ready in queue 'a'" in told.what
 
 
-@pytest.mark.everyday("postgres")
 def test_a_paused_queue_in_which_jobs_wait_is_told(shared_world: World) -> None:
     broker = shared_world.open()
     send_and_see(broker)
@@ -93,7 +92,6 @@ def test_a_task_that_no_worker_knows_is_a_problem(shared_world: World) -> None:
     assert "1 job of task 'gone'" in told.what
 
 
-@pytest.mark.everyday("postgres")
 def test_a_task_that_no_worker_knows_is_found_behind_all_others(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)
@@ -108,7 +106,6 @@ def test_a_task_that_no_worker_knows_is_found_behind_all_others(shared_world: Wo
     assert "1 job of task 'gone'" in told["unknown-task"].what
 
 
-@pytest.mark.repeats("rabbitmq")
 def test_nothing_is_said_of_tasks_where_a_worker_does_not_say_what_it_knows(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)
@@ -142,7 +139,6 @@ def test_a_consumer_that_does_not_say_how_it_is_is_a_note(shared_world: World) -
     assert told.severity == "note"
 
 
-@pytest.mark.repeats("postgres")
 def test_workers_of_another_version_are_told(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)
@@ -156,7 +152,6 @@ def test_workers_of_another_version_are_told(shared_world: World) -> None:
     assert told.mend == "install the newest dibs on each machine, then restart the workers"
 
 
-@pytest.mark.repeats
 def test_a_worker_whose_clock_is_ahead_is_told(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)
@@ -169,7 +164,6 @@ def test_a_worker_whose_clock_is_ahead_is_told(shared_world: World) -> None:
     assert "host:7" in told.what
 
 
-@pytest.mark.everyday("postgres")
 def test_a_job_that_was_started_before_it_was_handed_over_tells_of_a_wrong_clock(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)
@@ -185,7 +179,6 @@ def test_a_job_that_was_started_before_it_was_handed_over_tells_of_a_wrong_clock
     assert "before it was enqueued" in told.what
 
 
-@pytest.mark.everyday("postgres")
 @pytest.mark.parametrize(
     ("count", "name", "severity"), [(12, "dead-letters-grow", "warning"), (3, "dead-letters", "note")]
 )
@@ -212,7 +205,6 @@ def _dead_letters(broker: Broker) -> int:
     return next(queue.dead for queue in broker.queues(["a"]) if queue.name == "a")
 
 
-@pytest.mark.everyday("postgres")
 def test_jobs_that_kill_their_executor_are_told(shared_world: World) -> None:
     broker = shared_world.open()
     consumer = broker.consume(["a"], limit=1)

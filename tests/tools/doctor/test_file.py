@@ -185,7 +185,6 @@ def test_a_disk_with_little_room_is_told(tmp_path: Path, megabytes: int, severit
     assert told.get("disk-full") == severity
 
 
-@pytest.mark.long
 def test_a_transaction_that_keeps_the_wal_from_being_emptied_is_named(world: SqliteWorld) -> None:
     script = (
         "import sqlite3\n"
@@ -209,7 +208,6 @@ def test_a_transaction_that_keeps_the_wal_from_being_emptied_is_named(world: Sql
     assert f"Process {reader.pid} " in told.what
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_stopped", [True, False])
 def test_who_keeps_all_others_from_writing_is_named(world: SqliteWorld, is_stopped: bool) -> None:
     script = (
@@ -232,7 +230,6 @@ def test_who_keeps_all_others_from_writing_is_named(world: SqliteWorld, is_stopp
     assert told.mend.split("  #")[0] == (f"kill -CONT {process.pid}" if is_stopped else f"ps -p {process.pid}")
 
 
-@pytest.mark.long
 def test_who_commits_again_and_again_locks_nobody_out(world: SqliteWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(diagnostics, "_PAUSE", 0.2)
     script = (
@@ -277,7 +274,6 @@ def test_files_that_are_open_to_all_are_told(world: SqliteWorld, mode: int, seve
     assert findings(world) == {}
 
 
-@pytest.mark.long
 def test_a_file_that_its_owner_may_not_write_is_a_problem(world):
     world.path.chmod(0o400)
     # Without its capabilities, root obeys the permissions too.
@@ -302,7 +298,6 @@ def test_a_missing_run_directory_is_told_and_not_made(world: SqliteWorld) -> Non
     assert not directory.exists()
 
 
-@pytest.mark.programs
 def test_a_worker_of_whom_nobody_can_tell_whether_it_lives_is_a_problem(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("mail")])
@@ -336,7 +331,6 @@ def test_a_stopped_worker_that_holds_jobs_is_a_problem(world: SqliteWorld) -> No
     assert "holds 1 job" in told.what
 
 
-@pytest.mark.programs
 def test_rows_in_a_state_that_there_is_not_are_counted(world: SqliteWorld) -> None:
     world.open().send([job("mail"), job("mail"), job("mail")])
     with closing(sqlite3.connect(world.path, isolation_level=None)) as connection:

@@ -11,8 +11,6 @@ from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds import open_app
 from tests.tools.doctor.looking import found, look
 
-pytestmark = pytest.mark.everyday
-
 
 def test_a_stalled_flow_is_named_with_its_cause_and_counts_as_one_death(shared_world):
     with open_app(shared_world) as app:

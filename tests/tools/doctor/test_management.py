@@ -14,8 +14,6 @@ from dibs.brokers.rabbitmq.admin import management
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.url import parse
 
-pytestmark = pytest.mark.everyday
-
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):

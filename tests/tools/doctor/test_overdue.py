@@ -46,7 +46,6 @@ def depth(world, queue="a"):
         return channel.queue_declare(world.stored(queue), passive=True).method.message_count
 
 
-@pytest.mark.long
 def test_a_ttl_policy_does_not_start_a_delayed_job_early(world, rabbit_node, caplog):
     broker = world.open()
     consumer = broker.consume(["a"], limit=2)
@@ -62,7 +61,6 @@ def test_a_ttl_policy_does_not_start_a_delayed_job_early(world, rabbit_node, cap
     assert caplog.text.count("message-ttl") == 1
 
 
-@pytest.mark.slow
 def test_delay_queues_that_expired_are_reported_by_the_doctor_and_the_next_enqueue(world, rabbit_node, caplog):
     broker = world.open()
     broker.send([job("a", delay=0.1)])
@@ -77,7 +75,6 @@ def test_delay_queues_that_expired_are_reported_by_the_doctor_and_the_next_enque
     assert "no policy sets `expires`" in caplog.text
 
 
-@pytest.mark.long
 def test_jobs_that_a_policy_dropped_are_overdue_also_behind_a_backlog(world, rabbit_node, capsys):
     broker = world.open()
     broker.declare([Queue(name="a")])
@@ -96,7 +93,6 @@ def test_jobs_that_a_policy_dropped_are_overdue_also_behind_a_backlog(world, rab
     assert main([*shlex.split(told.mend.rpartition(": dibs ")[2]), "--url", world.url]) == 0
 
 
-@pytest.mark.everyday
 @pytest.mark.parametrize("declared", ["a", "renamed"])
 def test_the_jobs_of_a_deleted_queue_are_overdue(world, declared):
     send_old(world.open())
@@ -106,7 +102,6 @@ def test_the_jobs_of_a_deleted_queue_are_overdue(world, declared):
     assert "Queue 'a' lacks at least 1 job " in findings(world, declared)["overdue"].what
 
 
-@pytest.mark.everyday
 def test_overdue_jobs_that_can_be_replayed_are_not_simply_enqueued_again(world):
     broker = world.open()
     send_old(broker)
@@ -132,7 +127,6 @@ def test_a_purge_clears_the_finding(world):
     assert "overdue" not in findings(world)
 
 
-@pytest.mark.long
 def test_an_alarm_is_not_blamed_on_the_workers(world, rabbit_node):
     broker = world.open()
     consumer = broker.consume(["a"], limit=2)
@@ -163,7 +157,6 @@ def test_a_lost_job_beside_an_idle_worker_is_a_problem_and_not_the_workers_fault
     assert "stuck" not in told
 
 
-@pytest.mark.long
 def test_a_backlog_a_pause_running_jobs_and_the_gate_are_not_overdue(world):
     broker = world.open()
     send_old(broker, 3)

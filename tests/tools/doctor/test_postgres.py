@@ -11,8 +11,6 @@ from dibs.tools.doctor import postgres
 from tests.support.waiting import job
 from tests.tools.doctor.looking import found, look
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def world(postgres_world):
@@ -115,7 +113,6 @@ def test_the_oldest_snapshot_is_named_with_the_sql_that_ends_it(world, monkeypat
         assert finding.mend.endswith(f"SELECT pg_terminate_backend({oldest.info.backend_pid})")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     "hidden", ["pg_stat_activity", "pg_settings", "pg_tablespace", "pg_depend", "FUNCTION pg_stat_get_activity"]
 )
@@ -126,7 +123,6 @@ def test_a_hidden_view_stops_no_other_check(world, hidden):
     assert list(findings(world.url)) == ["nobody-consumes"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("read_only", ["off", "on"])
 def test_a_role_that_only_reads_finds_the_problems_and_is_none_itself(world, read_only):
     world.open().send([job("mail")])

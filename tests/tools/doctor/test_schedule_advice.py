@@ -31,7 +31,6 @@ def test_a_sleeping_schedule_that_the_app_no_longer_declares_is_removed(operator
     assert operator.open().schedules.read() == []
 
 
-@pytest.mark.long
 def test_an_overdue_schedule_whose_task_has_moved_gets_a_worker_that_starts(operator):
     leave(operator, record("moved", due=PAST), task="work")
 

@@ -20,8 +20,6 @@ from tests.support.waiting import until
 from tests.support.worlds import open_app
 from tests.tools.doctor.looking import found, look
 
-pytestmark = pytest.mark.everyday("rabbitmq")
-
 NEW = replace(snapshot("new:1"), queues=["default"])
 OLD = replace(snapshot("old:1"), version="0.1.0")
 
@@ -43,7 +41,6 @@ def test_overdue_and_failing_schedules_are_named_in_one_finding_each(shared_worl
     assert beside_workers["workers-too-old"].what.endswith("schedules: old:1 (0.1.0).")
 
 
-@pytest.mark.everyday("postgres")
 def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(shared_world, monkeypatch):
     def is_seen():
         shop.consumer.show(replace(snapshot(NEW.worker), queues=NEW.queues))

@@ -26,7 +26,7 @@ from tests.support.waiting import job, receive, receive_nothing, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.tools.doctor.looking import found, look
 
-pytestmark = [pytest.mark.releases, pytest.mark.long]
+pytestmark = pytest.mark.releases
 
 QUEUES = [Queue(name="a")]
 #: One hour and seven days, as the server reports them.

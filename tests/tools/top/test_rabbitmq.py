@@ -16,8 +16,6 @@ from tests.support.waiting import until
 from tests.support.workers import Worker
 from tests.tools.top.tmux import Tmux
 
-pytestmark = pytest.mark.everyday
-
 
 @pytest.fixture
 def shell(shell: Shell, rabbit_node: Node) -> Shell:
@@ -28,7 +26,6 @@ def shell(shell: Shell, rabbit_node: Node) -> Shell:
     return shell
 
 
-@pytest.mark.long
 def test_workers_jobs_and_failures_are_seen_and_a_server_that_dies_is_told(
     shell: Shell, start_worker: Callable[..., Worker], tmux: Tmux, rabbit_node: Node
 ) -> None:
@@ -63,7 +60,6 @@ def test_workers_jobs_and_failures_are_seen_and_a_server_that_dies_is_told(
     until(lambda: shell.dibs("result", running).code == 6)
 
 
-@pytest.mark.long
 def test_a_queue_whose_worker_is_busy_is_not_said_to_have_nobody(
     shell: Shell, start_worker: Callable[..., Worker]
 ) -> None:
@@ -86,7 +82,6 @@ def test_a_queue_whose_worker_is_busy_is_not_said_to_have_nobody(
     assert len(re.findall(r"^dibs_queue_consumers{.*} 1$", metrics, re.MULTILINE)) == 2
 
 
-@pytest.mark.long
 def test_a_probe_sees_busy_workers_and_a_server_that_hangs(
     shell: Shell, start_worker: Callable[..., Worker], rabbit_node: Node
 ) -> None:

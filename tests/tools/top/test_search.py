@@ -2,8 +2,6 @@
 
 from contextlib import closing
 
-import pytest
-
 from dibs import Dibs
 from dibs.tools.top.cells import unstyled
 from dibs.tools.top.drawing import draw_once
@@ -11,8 +9,6 @@ from dibs.tools.top.live import peek
 from dibs.tools.top.terminal import key_names
 from tests.support.searching import bury
 from tests.tools.top.views import after
-
-pytestmark = pytest.mark.everyday("postgres")
 
 
 def test_keys_are_text_in_the_prompt():
@@ -37,7 +33,6 @@ def test_a_snapshot_lists_the_matching_jobs_as_text(world):
     assert all(line.isprintable() and "s3cret" not in line for line in lines)
 
 
-@pytest.mark.long
 def test_a_found_job_is_replayed_and_cancelled_at_a_terminal(shell, tmux):
     with closing(shell.open()) as app:
         bury(app.broker)

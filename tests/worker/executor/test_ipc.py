@@ -18,8 +18,6 @@ from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.frames import CancelRuns, Frame, Setup, Start, Stop, pack
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
 
-pytestmark = pytest.mark.core
-
 
 class Supervisor:
     """The other end of a line."""

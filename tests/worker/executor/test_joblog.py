@@ -15,8 +15,6 @@ from dibs.outcome import LOG_LINES
 from dibs.worker.executor.logs.job_log import JobLog
 from tests.support.running import FakeWatch, running
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def shop() -> Iterator[logging.Logger]:

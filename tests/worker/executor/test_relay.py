@@ -12,16 +12,12 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
 
-import pytest
-
 from dibs.model.message import Message
 from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.pools import thread_pool
 from dibs.worker.executor.pools.thread_pool import Relay, SlotThread
 from dibs.worker.frames import Start
 from tests.support.waiting import TIMEOUT, until
-
-pytestmark = pytest.mark.core
 
 SLOTS = 8
 

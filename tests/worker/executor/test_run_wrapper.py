@@ -25,8 +25,6 @@ from dibs.worker.executor.runs.run_wrapper import FunctionWatch, Interrupter
 from dibs.worker.frames import Frame, RecycleRequest
 from tests.support.threadless import no_threads
 
-pytestmark = pytest.mark.core
-
 ROUNDS = 60
 #: Seconds that a run may take here.
 LIMIT = 0.01
@@ -121,7 +119,6 @@ def race(link: FakeLink, interrupter: Interrupter, chance: random.Random, *, fir
     return ends[0], ends[1]
 
 
-@pytest.mark.long
 def test_on_the_main_thread_an_interrupt_hits_its_run_or_nothing(link: FakeLink, main_thread: Interrupter) -> None:
     done, interrupted = race(link, main_thread, random.Random(1))
 
@@ -131,7 +128,6 @@ def test_on_the_main_thread_an_interrupt_hits_its_run_or_nothing(link: FakeLink,
     assert RecycleRequest() not in link.sent
 
 
-@pytest.mark.long
 def test_on_threads_an_interrupt_hits_its_run_or_nothing(link: FakeLink, threads: Interrupter) -> None:
     ends: list[tuple[int, int]] = []
 
@@ -169,7 +165,6 @@ def test_on_the_main_thread_a_cancel_hits_its_run_or_nothing(link: FakeLink, mai
     assert cancelled > 0
 
 
-@pytest.mark.long
 def test_on_threads_a_cancel_hits_its_run_or_nothing(link: FakeLink, threads: Interrupter) -> None:
     ends: list[list[int]] = []
 

@@ -2,13 +2,9 @@
 
 import logging
 
-import pytest
-
 from dibs import Done, Message
 from dibs.outcome import Run
 from dibs.worker.supervisor.monitoring.worker_log import Activity
-
-pytestmark = pytest.mark.core
 
 
 def test_a_flood_is_summarised_and_lines_return_after_it(caplog):

@@ -25,8 +25,6 @@ from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.features import progress
 from dibs.worker.supervisor.monitoring.worker_log import report
 
-pytestmark = pytest.mark.core
-
 JOB = with_checkpoint(Message(body=b"", queue="q", id="1", task="walk"), UNSAVED)
 
 

@@ -4,8 +4,6 @@ import pytest
 
 from dibs.worker.supervisor.prefetch import AHEAD, PrefetchWindow
 
-pytestmark = pytest.mark.core
-
 TICK = 1 / 64
 
 

@@ -3,12 +3,8 @@
 import math
 from types import SimpleNamespace
 
-import pytest
-
 from dibs.worker.frames import CancelRuns, TimerStarted
 from dibs.worker.supervisor.executors.deadlines import Cancels, TimeLimits
-
-pytestmark = pytest.mark.core
 
 
 def limits_with(*deadlines):

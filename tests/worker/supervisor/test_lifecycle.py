@@ -1,10 +1,6 @@
 """The stages of an executor."""
 
-import pytest
-
 from dibs.worker.supervisor.executors.lifecycle import Lifecycle
-
-pytestmark = pytest.mark.core
 
 
 def test_a_worn_executor_keeps_working_and_its_first_cause_counts():

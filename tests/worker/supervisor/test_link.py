@@ -9,8 +9,6 @@ from dibs.system import permits
 from dibs.worker.frames import FrameReader, RecycleRequest, pack
 from dibs.worker.supervisor.executors.link import Channels, Link
 
-pytestmark = pytest.mark.core
-
 JOB = Message(body=b"", queue="q", id="a", task="t")
 
 

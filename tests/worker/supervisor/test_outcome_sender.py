@@ -10,8 +10,6 @@ from dibs.worker.supervisor.executors.lifecycle import Lifecycle
 from dibs.worker.supervisor.monitoring import outcome_sender
 from dibs.worker.supervisor.monitoring.outcome_sender import OutcomeSender
 
-pytestmark = pytest.mark.core
-
 
 class Executor:
     def __init__(self, *, busy_since=None):

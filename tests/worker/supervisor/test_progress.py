@@ -24,8 +24,6 @@ from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.features.progress import NoteCollector
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.core
-
 
 class FakeLink:
     """A line that only remembers what was said."""

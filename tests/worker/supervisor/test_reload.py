@@ -11,8 +11,6 @@ import pytest
 from dibs.worker.supervisor import reload
 from dibs.worker.supervisor.reload import FileWatcher
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:

@@ -10,8 +10,6 @@ import pytest
 from dibs.worker.supervisor.shutdown import Shutdown
 from dibs.worker.supervisor.signals import Signals
 
-pytestmark = pytest.mark.core
-
 
 @pytest.fixture
 def signals() -> Iterator[Signals]:

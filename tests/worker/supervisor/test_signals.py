@@ -10,8 +10,6 @@ import pytest
 
 from dibs.worker.supervisor.signals import Signals
 
-pytestmark = pytest.mark.core
-
 
 def is_readable(signals: Signals) -> bool:
     return bool(select.select([signals], [], [], 0)[0])

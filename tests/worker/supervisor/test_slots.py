@@ -21,8 +21,6 @@ from dibs.worker.supervisor.executors.lifecycle import Lifecycle
 from dibs.worker.supervisor.prefetch import PrefetchWindow
 from dibs.worker.supervisor.slots import Slots
 
-pytestmark = pytest.mark.core
-
 KILLED = ExecutorExit(-9, 1024 * 1024)
 
 

@@ -6,8 +6,6 @@ from collections import Counter
 from types import SimpleNamespace
 from typing import cast
 
-import pytest
-
 from dibs.ledger.job_info import Progress
 from dibs.ledger.snapshot import ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import Delivery, Message
@@ -20,8 +18,6 @@ from dibs.worker.supervisor.executors.lifecycle import Lifecycle
 from dibs.worker.supervisor.features.progress import NoteCollector
 from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
 from dibs.worker.supervisor.slots import Slots
-
-pytestmark = pytest.mark.core
 
 
 class FakeClient:

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
 from dibs.execution import run
 from dibs.ledger.stack import StackFrame
 from dibs.worker.supervisor.monitoring.stacks import find_in_dump
-
-pytestmark = pytest.mark.core
 
 IDLE = 'Current thread 0x01 (most recent call first):\n  File "threading.py", line 1 in join\n\n'
 

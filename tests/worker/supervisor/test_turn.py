@@ -12,8 +12,6 @@ from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.supervisor import Supervisor
 from tests.support.tracing import tracing
 
-pytestmark = pytest.mark.core
-
 APP = "tests.crash.tasks:app"
 
 

@@ -13,8 +13,6 @@ from dibs.worker.supervisor.executors import handle
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.prefetch import MOST, RECALL_AFTER, PrefetchWindow, most_held
 
-pytestmark = pytest.mark.core
-
 DELIVERY = Delivery(message=Message(body=b"", queue="q", id="a", task="t"), receipt="a")
 
 

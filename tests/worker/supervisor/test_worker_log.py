@@ -11,8 +11,6 @@ from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, RetryIn, clip_error
 from dibs.worker.supervisor.monitoring.worker_log import report
 
-pytestmark = pytest.mark.core
-
 
 def test_what_strangers_named_stays_on_its_log_line(caplog: pytest.LogCaptureFixture) -> None:
     message = Message(body=b"", queue="q", id="1\nERROR forged \x1b[2J", task="t\r\nERROR forged")

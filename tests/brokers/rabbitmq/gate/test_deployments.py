@@ -8,7 +8,7 @@ from dibs import Dibs, Header, Limit, Unique
 from dibs.model.diagnostics import Unreconciled
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.everyday("rabbitmq"), pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)]
+pytestmark = pytest.mark.parametrize("world", ["rabbitmq"], indirect=True)
 
 
 @pytest.fixture
@@ -39,7 +39,6 @@ def test_code_without_any_gated_task_frees_the_jobs_of_a_rate(deploy, ran):
     until(lambda: new.drain() is not None and len(ran) == 4)
 
 
-@pytest.mark.long
 def test_a_new_order_includes_plain_jobs_and_names_the_delayed_ones(deploy, ran):
     old, book = deploy()
     old.enqueue_many([book.prepare(number) for number in range(10)])
@@ -65,7 +64,6 @@ def test_retry_reaches_a_gated_job_while_no_worker_runs(deploy, ran):
     until(lambda: app.drain() is not None and ran == [1])
 
 
-@pytest.mark.long
 def test_a_new_debounce_ends_with_the_newest_arguments(deploy, ran):
     old, book = deploy()
     old.enqueue_many([book.using(headers={"shop": "a"}, priority=1).prepare(number) for number in range(8)])

@@ -56,7 +56,6 @@ def large_result(size):
     return b'"%b"' % os.urandom(size // 2).hex().encode()
 
 
-@pytest.mark.long
 def test_a_table_above_the_servers_limit_is_replaced_and_then_forgotten(mill, snapshots, monkeypatch):
     monkeypatch.setattr(flow_state, "MIN_HELD", 1)
     flows = mill.app.broker.flows
@@ -83,7 +82,6 @@ def test_a_table_above_the_servers_limit_is_replaced_and_then_forgotten(mill, sn
         assert flows.links(job.id) is None
 
 
-@pytest.mark.long
 def test_arguments_above_the_servers_limit_make_a_dead_letter(mill):
     members = [mill.number.prepare(value) for value in range(2)]
     job = mill.total.enqueue([member.output for member in members])
@@ -110,7 +108,6 @@ def test_a_flow_outlives_more_leaders_than_a_policys_delivery_limit(mill, world,
         assert mill.result(job) == 1
 
 
-@pytest.mark.everyday
 def test_a_purge_without_a_worker_cancels_members_beyond_the_window(mill, monkeypatch):
     monkeypatch.setattr(flow_releases, "WINDOW", 2)
     monkeypatch.setattr(flow_releases, "_PAGE", 2)
@@ -121,7 +118,6 @@ def test_a_purge_without_a_worker_cancels_members_beyond_the_window(mill, monkey
     mill.has("cancelled", job)
 
 
-@pytest.mark.everyday
 def test_without_a_leader_the_summary_and_the_links_say_so(mill):
     flows = mill.app.broker.flows
     assert (flows.summary(), flows.links("unknown")) == (FlowSummary(), None)
@@ -133,7 +129,6 @@ def test_without_a_leader_the_summary_and_the_links_say_so(mill):
         flows.links(job.id)
 
 
-@pytest.mark.everyday
 def test_a_leader_that_may_not_read_the_log_says_so_and_serves_limited_jobs(
     mill, world, rabbit_node, caplog, monkeypatch
 ):

@@ -17,8 +17,6 @@ from tests.support.waiting import job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 from tests.tools.doctor.looking import found, look
 
-pytestmark = [pytest.mark.slow, pytest.mark.everyday]
-
 SIZE = 524_288
 CANNOT_START = "its gate cannot start"
 
@@ -30,7 +28,6 @@ def world(rabbit_node, monkeypatch):
         yield world
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("free", [0, 1])
 def test_a_worker_without_connections_for_its_gate_says_so_until_it_has_them(world, rabbit_node, caplog, free):
     with rabbit_node.virtual_host({}) as url, closing(Dibs(url)) as app:
@@ -56,7 +53,6 @@ def test_a_worker_without_connections_for_its_gate_says_so_until_it_has_them(wor
             assert caplog.text.count(CANNOT_START) == 1
 
 
-@pytest.mark.long
 def test_the_doctor_names_the_permission_that_a_workers_gate_lacks(world, rabbit_node, caplog):
     rights = {"configure": r"^(?!.*\.gate\.inbox)", "write": ".*", "read": ".*"}
     with (

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 MAKEFILE = f"""
 test:
 \t{sys.executable} -m pytest -ra -p xdist.plugin $(MANY) $(ARGS)
@@ -60,7 +60,6 @@ def test_steps_continue_after_a_failure_and_the_last_lines_name_each_one(shell):
     assert lines[-3:] == ["FAILED install", "micromamba is not on PATH", "make install"]
 
 
-@pytest.mark.long
 def test_a_failed_test_is_named_with_its_error_and_a_command_that_repeats_it(shell, tmp_path):
     (tmp_path / "test_it.py").write_text(TESTS)
 
@@ -73,7 +72,6 @@ def test_a_failed_test_is_named_with_its_error_and_a_command_that_repeats_it(she
     assert "1 failed, 1 deselected" in shell(command).stdout
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("source", "name", "error"),
     [

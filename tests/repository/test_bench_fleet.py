@@ -95,12 +95,11 @@ def test_a_client_that_leaves_ends_its_connection_to_the_server(line):
 def measure(scenario, system):
     command = [sys.executable, "-m", "bench.features.fleet", scenario, "--systems", system, "--fleets", "2x2"]
     command += ["--job-seconds", "0.05", "--jobs", "12", "--seconds", "0.2", "--rounds", "1"]
-    printed = subprocess.check_output(command, cwd=Path(__file__).parent.parent, text=True)
+    printed = subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True)
     rows = [row.split("|") for row in printed.splitlines()[2:]]
     return {row[1].strip(): int(row[2].split()[0].replace(",", "")) for row in rows}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("system", SYSTEMS)
 def test_a_fleet_drains_each_kind_of_backlog(system):
     figures = measure("backlog", system)
@@ -108,13 +107,11 @@ def test_a_fleet_drains_each_kind_of_backlog(system):
     assert all(0 < figures[f"{kind}: slots at work, %"] <= 100 for kind in KINDS)
 
 
-@pytest.mark.long
 @pytest.mark.postgres
 def test_a_stream_reaches_the_workers_through_the_proxy():
     assert measure("stream", "dibs-postgresql")["connections of a worker"] == 1
 
 
-@pytest.mark.long
 @pytest.mark.postgres
 def test_producers_enqueue_with_and_without_keys():
     figures = measure("enqueue", "dibs-postgresql")

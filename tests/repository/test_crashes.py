@@ -22,7 +22,7 @@ def test_a_crashed_test_process_leaves_its_signal_and_stack_in_the_last_lines(tm
     ran = subprocess.run(
         [sys.executable, "-m", "pytest", *options, "--durations", "30", "--durations-min", "0"],
         cwd=tmp_path,
-        env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(Path(__file__).parent.parent)},
+        env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": str(Path(__file__).parents[2])},
         capture_output=True,
         text=True,
         check=False,

@@ -10,7 +10,7 @@ from tests.crash.backlog import GUILTY, NEIGHBOURS, Backlog
 from tests.crash.batch_tasks import make_app
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)]
+pytestmark = pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
 
 
 @pytest.fixture

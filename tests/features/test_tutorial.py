@@ -52,7 +52,6 @@ def done(worker: Worker) -> int:
     return len(re.findall(r"^finished ", worker.log, re.MULTILINE))
 
 
-@pytest.mark.everyday
 def test_three_workers_share_the_messages(shared_world: World, workers: list[Worker]) -> None:
     send(shared_world, *TEXTS)
     until(lambda: sum(map(done, workers)) == len(TEXTS))
@@ -63,8 +62,6 @@ def test_three_workers_share_the_messages(shared_world: World, workers: list[Wor
     until(lambda: all("started Mumbai" in worker.log for worker in workers))  # all three at once
 
 
-@pytest.mark.long
-@pytest.mark.repeats("postgres")
 def test_the_message_of_a_killed_worker_is_received_by_another_one(
     shared_world: World, workers: list[Worker]
 ) -> None:

@@ -50,9 +50,7 @@ from bench.targets import TARGETS, Target
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
-
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 RATE = Metric("slots", "8 slots", "jobs/s")
 PUBLISHED_DRAIN = "drain.executors"
 WAIT = Metric("p50", "p50", "ms", more_is_better=False, digits=1)
@@ -595,7 +593,6 @@ def test_a_lost_job_a_repeated_one_and_a_wrong_result_fail_the_measurement(runs:
         kinds.verify(KINDS["bare"], jobs, runs)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("system", "names"),
     [("dibs", ["mixed", "async", "metrics"]), pytest.param("dibs-postgresql", ["mixed"], marks=pytest.mark.postgres)],
@@ -618,7 +615,6 @@ def test_what_went_wrong_is_told_without_the_places_of_this_machine() -> None:
     assert _first_words(error) == 'File "x.py", line 3; see https://a.io/b/c/ or ../b/c'
 
 
-@pytest.mark.slow
 def test_a_failed_installation_says_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run = venvs._run  # installing pip takes seconds, so the environment borrows ours
     monkeypatch.setattr(venvs, "_run", lambda words: run([*words, "--without-pip"] if "venv" in words else words))
@@ -682,7 +678,6 @@ def run_bench(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([*command, *words], cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
 
 
-@pytest.mark.slow
 def test_the_bench_runs_dibs_beside_the_bare_driver(tmp_path: Path) -> None:
     for name in ("quick.json", "results.json"):
         (tmp_path / name).write_text("of another run")
@@ -706,7 +701,6 @@ def test_the_bench_runs_dibs_beside_the_bare_driver(tmp_path: Path) -> None:
         assert (tmp_path / name).read_text() == "of another run"
 
 
-@pytest.mark.slow
 def test_a_run_that_was_cut_off_goes_on_with_what_is_missing(tmp_path: Path) -> None:
     first = json.loads(run_bench(tmp_path, "--scenarios", "enqueue").stdout)
 
@@ -875,7 +869,6 @@ def started(folder: Path, role: str) -> dict[int, Path]:
     return found
 
 
-@pytest.mark.slow
 def test_a_run_that_is_told_to_end_leaves_nothing_behind_and_says_how_to_go_on(tmp_path: Path) -> None:
     words = ["-m", "bench", "--quick", "--systems", "dibs", "--scenarios", "enqueue,fairness"]
     run = subprocess.Popen(
@@ -910,7 +903,6 @@ def test_a_tree_that_does_not_start_whole_leaves_nothing_behind(tmp_path: Path) 
     assert not started(tmp_path, "worker")
 
 
-@pytest.mark.slow
 def test_a_run_that_is_told_to_end_while_it_kills_kills_all_the_same() -> None:
     class Interrupted:
         kills = 0

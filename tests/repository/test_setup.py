@@ -8,7 +8,7 @@ from pathlib import Path
 from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 
-PINNED = Path(__file__).parents[1] / "tools" / "constraints.txt"
+PINNED = Path(__file__).parents[2] / "tools" / "constraints.txt"
 
 
 def test_the_oldest_python_that_dibs_takes_is_bound_to_no_release_that_refuses_it() -> None:

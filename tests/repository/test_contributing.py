@@ -1,0 +1,43 @@
+"""The first change of CONTRIBUTING.md, made in a copy of the repository."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+
+from tests.support.workers import ROOT
+
+STEPS = (ROOT / "CONTRIBUTING.md").read_text().partition("## A first change")[2].partition("\n## ")[0]
+
+
+def test_the_first_change_fails_before_its_fix_and_passes_after_it(tmp_path):
+    for folder in ("src", "tests", "tools"):
+        shutil.copytree(ROOT / folder, tmp_path / folder)
+    for file in ("Makefile", "pyproject.toml"):
+        shutil.copy(ROOT / file, tmp_path)
+    (tmp_path / ".venv").symlink_to(sys.prefix)
+    test, above, case = re.search(
+        r"(?s)In `(\S+)`, add a case below the one for `(\S+)`.*?text\s+(.*?\n)", STEPS
+    ).groups()
+    source, name, before = re.search(r"In `(\S+)`, add `(\w+)` after `(\w+)`", STEPS).groups()
+    command = re.search(r"\$ (make .*)", STEPS)[1]
+
+    insert(tmp_path / test, rf"{re.escape(above)}.*\n", f"        {case}")
+    without_fix = run(command, tmp_path)
+    insert(tmp_path / source, before, f" {name}")
+    with_fix = run(command, tmp_path)
+
+    assert "\n1 failed in " in without_fix
+    assert "\n1 passed in " in with_fix
+
+
+def insert(path, after, text):
+    path.write_text(re.sub(after, lambda found: found[0] + text, path.read_text(), count=1))
+
+
+def run(command, folder):
+    """Run make without installing the copy into the shared environment."""
+    environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(folder / "src")}
+    line = ["sh", "-c", f"{command} --old-file .venv/.installed-dev"]
+    return subprocess.run(line, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, check=False).stdout
