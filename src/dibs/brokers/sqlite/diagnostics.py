@@ -18,6 +18,7 @@ from pathlib import Path
 
 import msgspec
 
+from dibs.brokers.placeholders import SqliteConnection
 from dibs.brokers.sql.workers import Worker, read_all, receipts_of
 from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path
 from dibs.brokers.sqlite.storage import migration
@@ -117,7 +118,9 @@ def examine_file(path: Path, *, is_allowed: bool, is_deep: bool) -> SqliteDiagno
 
 
 def _open(path: Path) -> sqlite3.Connection:
-    connection = sqlite3.connect(f"{file_uri(path)}?mode=rw", uri=True, timeout=_TIMEOUT, isolation_level=None)
+    connection = sqlite3.connect(
+        f"{file_uri(path)}?mode=rw", uri=True, timeout=_TIMEOUT, isolation_level=None, factory=SqliteConnection
+    )
     connection.execute("PRAGMA query_only = 1")
     connection.execute("PRAGMA wal_autocheckpoint = 0")
     return connection

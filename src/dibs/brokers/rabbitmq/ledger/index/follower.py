@@ -20,6 +20,7 @@ from typing import Any, TypeVar
 import msgspec
 from pika import exceptions
 
+from dibs.brokers.placeholders import SqliteConnection
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.link import AmqpLink
@@ -400,7 +401,12 @@ def _is_damage(error: sqlite3.Error) -> bool:
 def _open_index(path: Path) -> Iterator[sqlite3.Connection]:
     if not path.exists():
         raise sqlite3.OperationalError(f"there is no {path}")
-    with delaying_forks(), contextlib.closing(sqlite3.connect(path, timeout=2.0, isolation_level=None)) as connection:
+    with (
+        delaying_forks(),
+        contextlib.closing(
+            sqlite3.connect(path, timeout=2.0, isolation_level=None, factory=SqliteConnection)
+        ) as connection,
+    ):
         connection.execute("PRAGMA query_only = 1")
         connection.execute("PRAGMA wal_autocheckpoint = 0")
         yield connection

@@ -10,6 +10,7 @@ import re
 import sqlite3
 from pathlib import Path
 
+from dibs.brokers.placeholders import SqliteConnection
 from dibs.model.url import Address
 from dibs.system.locks import try_lock
 from dibs.text.escaping import trimmed
@@ -51,7 +52,9 @@ def refuse_other(path: Path) -> None:
 
 def connect(path: Path) -> sqlite3.Connection:
     """Open an index to write it."""
-    connection = sqlite3.connect(path, timeout=_BUSY, isolation_level=None, check_same_thread=False)
+    connection = sqlite3.connect(
+        path, timeout=_BUSY, isolation_level=None, check_same_thread=False, factory=SqliteConnection
+    )
     connection.execute("PRAGMA synchronous = OFF")  # it is a cache, and is rebuilt if damaged
     connection.execute("PRAGMA cache_size = -8192")  # ten times as much costs a dashboard 80 MB, and saves 3 % of CPU
     connection.execute("PRAGMA wal_autocheckpoint = 4000")
