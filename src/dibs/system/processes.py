@@ -41,7 +41,8 @@ if sys.platform == "linux":
 
     def ticks_since_boot() -> int:
         """Return the `GroupProcess.started` of a process that starts now."""
-        return int(time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK"))
+        clock = getattr(time, "CLOCK_BOOTTIME", 7)  # a Python that was built for an old glibc lacks the name
+        return int(time.clock_gettime(clock) * os.sysconf("SC_CLK_TCK"))
 
     def find_group(leader: int) -> dict[int, GroupProcess]:
         """Return the living members of a process group, except its leader, by pid. Empty if they are unknown."""

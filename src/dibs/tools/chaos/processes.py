@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -146,6 +147,11 @@ class Processes:
         """Kill these executors of a worker (SIGKILL). A pid that an unrelated process has reused is skipped."""
         parent = self._living[worker].pid
         for pid in pids:
+            if not hasattr(os, "pidfd_open"):  # a Python that was built for an old glibc, such as conda's
+                with suppress(ProcessLookupError):
+                    if _parent_of(pid) == parent:
+                        os.kill(pid, signal.SIGKILL)
+                continue
             try:
                 handle = os.pidfd_open(pid)
             except ProcessLookupError:
