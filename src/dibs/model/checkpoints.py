@@ -62,7 +62,7 @@ def read_saved(headers: Mapping[str, Any]) -> Saved:
     """Return a job's checkpoints. An invalid header counts as an empty one."""
     try:
         return msgspec.json.decode(headers.get(CHECKPOINT, UNSAVED), type=Saved)
-    except (ValueError, TypeError, RecursionError):
+    except (msgspec.DecodeError, ValueError, TypeError, RecursionError):
         return Saved()
 
 

@@ -575,7 +575,7 @@ def _with_details(info: JobInfo, details: list[Any], run_rows: list[list[Any]]) 
 def _to_checkpoints(headers: dict[str, Any]) -> dict[str, Any]:
     try:
         return {name: msgspec.json.decode(value) for name, value in read_saved(headers).values.items()}
-    except (ValueError, RecursionError):
+    except (msgspec.DecodeError, ValueError, RecursionError):
         return {}
 
 
