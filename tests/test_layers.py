@@ -32,6 +32,7 @@ LAYERS = {
     "dibs.brokers.reconciling": 1,
     "dibs.brokers.gate": 1,
     "dibs.brokers.rates": 1,
+    "dibs.brokers.placeholders": 1,
     "dibs.brokers.move_contract": 1,
     "dibs.brokers.memory": 2,
     "dibs.brokers.postgres": 2,
@@ -94,6 +95,7 @@ DRIVERS = {
         "dibs.brokers.rabbitmq.ledger",
         "dibs.brokers.rabbitmq.gate",
         "dibs.brokers.memory",
+        "dibs.brokers.placeholders",
         "dibs.testing.transactions",
     ),
 }

@@ -84,6 +84,7 @@ def test_spans_are_named_as_the_conventions_say(traced: Traced) -> None:
     assert span.parent.span_id == sent.context.span_id
 
 
+@pytest.mark.skipif(not hasattr(messaging_attributes, "MESSAGING_OPERATION_NAME"), reason="older conventions")
 def test_the_conventions_have_every_attribute(traced: Traced) -> None:
     known = {name for name in vars(messaging_attributes).values() if isinstance(name, str)}
 

@@ -22,7 +22,7 @@ def events():
     init(recorded.append)
     yield recorded
     sentry_sdk.get_client().close()
-    sentry_sdk.get_global_scope().set_client(None)
+    sentry_sdk.Scope.get_global_scope().set_client(None)
 
 
 @pytest.fixture

@@ -102,7 +102,7 @@ if sys.platform != "win32":
             assert try_lock(other.fileno())
 
 
-if sys.platform == "linux":
+if hasattr(os, "O_PATH"):
 
     def test_an_error_is_not_mistaken_for_a_held_lock(path):
         descriptor = os.open(path, os.O_PATH)

@@ -1,7 +1,6 @@
 """Reports on their way from an executor to its supervisor: each arrives once, and in order."""
 
 import os
-import sys
 from contextlib import closing
 
 import pytest
@@ -17,7 +16,7 @@ from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.frames import Finished, FrameReader, RecycleRequest, Start, TimerStarted, pack
 from dibs.worker.supervisor.executors.link import Channels, Link
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the mirror")
+pytestmark = pytest.mark.skipif(not hasattr(os, "O_TMPFILE"), reason="the mirror needs O_TMPFILE")
 
 JOB = Message(body=b"", queue="q", id="a", task="t")
 

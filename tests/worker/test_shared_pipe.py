@@ -42,7 +42,7 @@ for size in sys.stdin:
 def pipe():
     """The ends of a pipe that holds one page."""
     reading, writing = os.pipe()
-    fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, 4096)
+    fcntl.fcntl(writing, getattr(fcntl, "F_SETPIPE_SZ", 1031), 4096)  # old builds of conda lack the name
     with os.fdopen(reading, "rb", buffering=0) as reader, os.fdopen(writing, "wb", buffering=0) as writer:
         yield reader, writer
 

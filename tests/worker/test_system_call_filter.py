@@ -1,7 +1,10 @@
 """A filter such as systemd's `SystemCallFilter=~memfd_create` kills a process that makes the call."""
 
+import os
 import subprocess
 import sys
+
+import pytest
 
 PROGRAM = """
 import ctypes, os, platform, struct
@@ -19,5 +22,6 @@ print(os.fstat(shared_memory.create(4096)).st_size)
 """
 
 
+@pytest.mark.skipif(not hasattr(os, "O_TMPFILE"), reason="shared memory needs O_TMPFILE")
 def test_a_worker_gets_shared_memory_under_a_filter_on_memfd_create(tmp_path):
     assert subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=tmp_path, text=True) == "4096\n"
