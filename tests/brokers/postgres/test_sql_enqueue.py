@@ -454,5 +454,7 @@ def test_a_job_that_a_worker_cannot_read_dies_and_holds_up_no_other(app, connect
     good = enqueue(connection, "echo", {"text": HOSTILE}, id=HOSTILE)
     app.drain()
 
-    assert [read_job(connection, job_id)[2] for job_id in bad] == [*["bad-arguments"] * 3, "unreadable"]
+    *reasons, of_nested = (read_job(connection, job_id)[2] for job_id in bad)
+    assert reasons == ["bad-arguments"] * 3
+    assert of_nested in {"unreadable", "bad-arguments"}  # newer Pythons can decode so many levels
     assert read_job(connection, good) == ("done", HOSTILE, None, None)
