@@ -27,6 +27,9 @@ from tests.support.rabbitmq.timeouts import hurry, relax
 from tests.support.waiting import TIMEOUT, job, receive, receive_nothing, until
 from tests.support.worlds_rabbitmq import RabbitWorld, break_channel
 
+#: These releases send the same count for the first and the second delivery after a lease.
+PER_DEATH = 2 if (4,) <= RELEASE.version < (4, 3) else 1
+
 
 @pytest.fixture
 def world(rabbit_node: Node, caplog: pytest.LogCaptureFixture) -> Iterator[RabbitWorld]:
@@ -153,6 +156,7 @@ def test_what_can_not_be_published_back_when_its_worker_ends_comes_back_from_the
         channel.queue_delete(lease(world, consumer, "a"))
 
 
+@pytest.mark.releases
 def test_what_a_dead_worker_held_by_a_lease_goes_to_another_one_as_it_was(
     world: RabbitWorld, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -177,7 +181,7 @@ def test_what_a_dead_worker_held_by_a_lease_goes_to_another_one_as_it_was(
     (again,) = receive(broker.consume(["a"], limit=1), 1)
 
     assert again.message == held.message
-    assert again.returns == 1
+    assert again.returns == PER_DEATH
     with world.channel() as channel:
         channel.queue_delete(lease(world, consumer, "a"))
 
@@ -434,4 +438,4 @@ def test_a_renewal_does_not_forget_earlier_deaths(world, monkeypatch):
     end_without_a_word(consumer)
 
     (again,) = receive(world.open().consume(["a"], limit=1), 1)
-    assert again.returns == 3
+    assert again.returns == 2 + PER_DEATH

@@ -218,7 +218,8 @@ def decode(
         returns = 0  # RabbitMQ 4.3 omits `x-delivery-count` until a delivery has failed
     is_lease = way is not None and way[1] == "lease"
     if is_lease and returns is not None:
-        returns += 1  # its worker was lost; the count before the lease is unknown
+        # Its worker was lost, which RabbitMQ 4.3 has counted already. The count before the lease is unknown.
+        returns = max(returns, 1) if "x-acquired-count" in table else returns + 1
     return Received(message, marks, returns, redelivered or is_lease, was_delayed=way is not None and not is_lease)
 
 
