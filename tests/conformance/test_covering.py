@@ -44,6 +44,21 @@ def test_the_next_job_of_a_key_starts_when_the_last_child_has_ended(mill, kind):
         mill.serve("done", first, second)
 
 
+@pytest.mark.parametrize("world", ["memory", "sqlite"], indirect=True)
+def test_pending_and_running_jobs_count_together_for_a_limit(mill):
+    limit = Limit("shop", running=3, covers_children=True).by("key")
+    task = mill.returning(mill.part(1).output, mill.part(2).output, limit=limit)
+    mill.serve("pending", task.enqueue(0), task.enqueue(1))
+    third, fourth = task.enqueue(2), task.enqueue(3)
+
+    with mill.holding(third) as (consumer, (held,)):
+        other = task.enqueue(9, key="other")
+        assert [each.message.id for each in receive(consumer, 1)] == [other.id]
+        consumer.settle([(held, Done(b"1", run=a_run()))])
+
+        assert [each.message.id for each in receive(consumer, 1)] == [fourth.id]
+
+
 def test_a_call_is_skipped_while_the_children_run(mill):
     task = mill.returning(mill.part(1).output, unique=Unique(by="key", while_running="skip", covers_children=True))
     job = task.enqueue(0)

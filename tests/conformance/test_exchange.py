@@ -60,6 +60,17 @@ def test_an_exchange_keeps_priorities_and_headers_and_counts_its_outcomes(scene)
 
 
 @on("sqlite")
+@pytest.mark.parametrize(("queue", "other"), ["ab", "ba"])
+def test_a_backlog_does_not_hide_an_urgent_job_that_has_become_due(scene, queue, other):
+    scene.broker.send([job(queue), job(other, delay=3600), urgent := job(queue, delay=3600, priority=9)])
+    scene.consumer._connection.execute("UPDATE dibs_jobs SET due = ? WHERE id = ?", (now_ms() - 1, urgent.id))
+
+    got = scene.consumer.exchange(scene.done, 1) or receive(scene.consumer, 1)
+
+    assert [each.message.id for each in got] == [urgent.id]
+
+
+@on("sqlite")
 def test_a_consumer_with_room_left_is_woken_for_the_next_job(scene):
     assert scene.consumer.exchange(scene.done, 1) == []
     assert not select.select([scene.consumer], [], [], 0)[0]

@@ -222,6 +222,19 @@ def test_a_shorter_pause_does_not_end_a_longer_one(shop):
     assert shop.starts_nothing()
 
 
+@pytest.mark.parametrize("world", ["memory", "sqlite"], indirect=True)
+def test_each_key_gets_its_longest_pause_of_a_batch(shop):
+    call = shop.task("call", limit=Limit("web", running=3).by("key"))
+    pauses = [(7, 0.001), (7, HOUR), (7, 0.001), (8, 0.02)]
+    outcomes = [(shop.start(call.enqueue(key)), Dead("failed", "HTTP 429", pause=pause)) for key, pause in pauses]
+
+    shop.consumer.settle(outcomes)
+
+    call.enqueue(7)
+    shop.start(call.enqueue(8))
+    assert shop.starts_nothing()
+
+
 def test_the_last_attempt_pauses_its_key_too(shop):
     @shop.app.task(name="call", limit=Limit("web", running=1), retries=0)
     def call():
