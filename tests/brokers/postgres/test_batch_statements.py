@@ -160,6 +160,16 @@ def test_a_large_claim_returns_only_the_jobs_of_its_queue(new_clerk, others):
     assert ids(clerk.claim(BATCH)) == [each.id for each in sent if each.queue == "q"]
 
 
+def test_a_large_claim_delivers_each_job_once_and_none_from_a_gap_of_any_size(new_clerk):
+    clerk = new_clerk()
+
+    for gap in range(20):  # dibs_calls_of_1 reads two jobs in another way from a gap of 1, and again from 15
+        first, last = messages(2)
+        clerk.send([first, *messages(gap, due=now_ms() + HOUR * 1000), last])
+
+        assert ids(clerk.claim(BATCH)) == ids([first, last]), gap
+
+
 def cost_of_a_batch(clerk):
     def live():
         held = clerk.claim(BATCH)

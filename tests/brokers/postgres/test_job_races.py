@@ -6,7 +6,7 @@ from dibs.brokers.postgres.tables import job_table
 from dibs.brokers.sql.job_table import Cutoff
 from dibs.errors import BrokerError
 from dibs.model.message import now_ms
-from dibs.outcome import Dead, Done, Released, RetryIn, Run
+from dibs.outcome import Cancelled, Dead, Done, Released, RetryIn, Run
 from tests.brokers.postgres.clerks import HOUR, ids, messages, new_clerk_fixture, race  # noqa: F401
 
 
@@ -35,6 +35,19 @@ def test_a_delayed_job_whose_transaction_commits_late_is_not_passed_over(new_cle
     worker.clock.skew = 2 * HOUR * 1000
 
     assert ids(worker.claim(5)) == ids(late)
+
+
+@pytest.mark.parametrize("is_delayed", [False, True])
+def test_jobs_of_several_transactions_that_commit_between_two_claims_are_not_passed_over(new_clerk, is_delayed):
+    older, newer, worker = new_clerk(), new_clerk(), new_clerk()
+    first, second = (messages(due=now_ms() + hours * HOUR * 1000 if is_delayed else None) for hours in (1, 2))
+
+    with older.uncommitted(lambda clerk: clerk.send(first)), newer.uncommitted(lambda clerk: clerk.send(second)):
+        worker.send(messages(queue="elsewhere"))  # a snapshot lists them only after a later transaction has ended
+        assert worker.claim() == []
+    worker.clock.skew = 3 * HOUR * 1000
+
+    assert ids(worker.claim(5)) == ids(first + second)
 
 
 def test_a_claim_skips_the_jobs_of_another_and_finds_them_after_its_rollback(new_clerk):
@@ -98,6 +111,22 @@ def test_a_settle_that_meets_a_recovery_is_refused_and_stores_nothing(postgres_w
     assert postgres_world.sql("SELECT 1 FROM dibs.dibs_minutes") == []
     with pytest.raises(BrokerError, match="taken for dead"):
         worker.claim()
+
+
+@pytest.mark.parametrize("keep", [0, HOUR])
+@pytest.mark.parametrize("count", [1, 2, job_table._MANY_OUTCOMES])  # each has its own statement
+def test_no_late_outcome_changes_a_job_that_another_worker_now_runs(postgres_world, new_clerk, count, keep):
+    former, worker = new_clerk(), new_clerk()
+    former.send(sent := messages(count, keep=keep))
+    stale = former.claim(count)
+    worker.recover(former)
+    held = worker.claim(count)
+
+    for outcome in Done(b"1"), Dead("failed", "e"), RetryIn(0, sent[0]), Released(), Cancelled():
+        assert former.settle(stale, outcome) == stale
+        assert states(postgres_world) == dict.fromkeys(ids(sent), 2)
+
+    assert worker.settle(held, Done()) == []
 
 
 def test_a_recovery_that_meets_a_settle_leaves_the_job_done(postgres_world, new_clerk):
