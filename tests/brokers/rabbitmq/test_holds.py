@@ -325,9 +325,10 @@ def test_a_lost_job_that_is_released_is_handed_out_when_it_comes_back(world: Rab
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
     (held,) = receive(consumer, 1)
-    lose(consumer, by_channel, rabbit_node)
 
-    consumer.settle([(held, Released())])
+    with retries_suspended():
+        lose(consumer, by_channel, rabbit_node)
+        consumer.settle([(held, Released())])
 
     (again,) = receive(consumer, 1)
     assert again.message == held.message

@@ -121,6 +121,30 @@ def test_the_last_report_of_a_dead_worker_counts_even_if_its_death_is_noticed_fi
     assert (step.to_inboxes, server.starts) == ([], ["a", "b"])
 
 
+@pytest.mark.parametrize("age", [1, 2])
+def test_a_report_that_is_delivered_after_a_newer_one_frees_no_running_job(server, age):
+    worker = server.worker()
+    server.run()
+    server.enqueue("a")
+    server.enqueue("b")
+    server.step()
+    worker.report()
+    late = server.reports.ready.pop()
+    worker.read()
+    for _ in range(age - 1):
+        worker.report()
+    assert server.reports.ready[-1].serial == late.serial + age
+    worker.is_frozen = True  # a further report would correct the leader
+    other = server.worker(2)
+
+    server.reports.ready.append(late)
+    server.run(3)
+
+    assert (worker.ids, other.ids) == (["a"], [])
+    assert not any(order.jobs for order in worker.inbox)
+    assert late not in server.reports.held.values()
+
+
 def test_a_stored_retry_ends_its_attempt_and_exists_once(server, holder):
     ((token, job),) = holder.jobs.items()
     for _ in range(2):
