@@ -75,6 +75,20 @@ def test_the_programs_connection_gets_no_numbered_placeholder(tmp_path, monkeypa
         assert [job.result(timeout=10) for job in jobs] == [2, 4, 4]
 
 
+@pytest.mark.filterwarnings("ignore:binding")
+def test_the_programs_connection_may_allow_few_parameters(tmp_path, monkeypatch):
+    monkeypatch.setattr(placeholders, "_IS_AFFECTED", True)
+    path = tmp_path / "shop.db"
+    with closing(sqlite3.connect(path)) as connection, closing(Dibs(f"sqlite:///{path}?share=1")) as app:
+        task = app.task(double)
+        connection.setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 250)
+
+        with connection:
+            jobs = app.enqueue_in(connection, [task.prepare(number) for number in range(64)])
+
+        assert [job.status() for job in jobs] == ["ready"] * 64
+
+
 @pytest.mark.parametrize(
     ("values", "parameters", "expected"),
     [

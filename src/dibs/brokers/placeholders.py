@@ -34,7 +34,13 @@ class SqliteConnection(sqlite3.Connection):
 
 def adapt(cursor: sqlite3.Cursor) -> Connection:
     """Let a cursor of the program's own connection run shared statements."""
-    return _AdaptedCursor(cursor) if _IS_AFFECTED else cursor
+    return _AdaptedCursor(cursor) if _IS_AFFECTED and not _has_lowered_limit(cursor) else cursor
+
+
+def _has_lowered_limit(cursor: object) -> bool:
+    """A rewritten statement has more parameters, and a warning is better than an error."""
+    kind, default = sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 32766
+    return isinstance(cursor, sqlite3.Cursor) and cursor.connection.getlimit(kind) < default
 
 
 class _AdaptedCursor:
