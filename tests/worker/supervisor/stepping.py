@@ -1,8 +1,8 @@
 """A real supervisor on SQLite that runs one turn at a time. The test plays its executors and moves its clock."""
 
-import os
 import signal
 import sys
+import tempfile
 import time
 from contextlib import closing, contextmanager
 from selectors import EVENT_READ
@@ -11,7 +11,7 @@ from unittest.mock import patch
 from dibs import Dibs
 from dibs.errors import BrokerBusy
 from dibs.model.message import now_ms
-from dibs.system import permits, shared_memory
+from dibs.system import permits
 from dibs.worker import report_mirror
 from dibs.worker.frames import FrameReader, Ready, Returned, pack
 from dibs.worker.options import WorkerOptions
@@ -61,10 +61,10 @@ class PlayedExecutor:
         return [frame for frame in FrameReader().feed(data) if type(frame) is kind]
 
     def send_mirror(self):
-        descriptor = shared_memory.create(report_mirror.BYTES)
-        self.mirror, view = report_mirror.Mirror(descriptor), report_mirror.Mirror(descriptor)
-        os.close(descriptor)
-        return view
+        with tempfile.TemporaryFile() as file:  # not every Python has shared memory
+            file.truncate(report_mirror.BYTES)
+            self.mirror = report_mirror.Mirror(file.fileno())
+            return report_mirror.Mirror(file.fileno())
 
     def kill(self):
         self.is_dead = True
