@@ -1,4 +1,4 @@
-"""A real executor's reports about time limits and cancels. The test plays the supervisor, so no watchdog runs."""
+"""A real executor's reports about time limits, cancels and start marks. The test plays the supervisor."""
 
 import itertools
 import math
@@ -8,8 +8,8 @@ from collections import deque
 import pytest
 
 from dibs.model.message import Delivery
-from dibs.outcome import Done
-from dibs.worker.frames import Finished, Lingering, Ready, Setup, TimerStarted
+from dibs.outcome import Cancelled, Done, Released
+from dibs.worker.frames import Finished, Lingering, Ready, Setup, StartAnswer, Starting, StartRequest, TimerStarted
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from tests.support.waiting import job, until
 
@@ -31,6 +31,10 @@ def leave_a_thread():
 
 {define} nothing(): ...
 
+{define} charge():
+    (HOME / "charged").touch()
+
+app.task(name="once", on_crash="bury")(charge)
 app.task(name="endless")(export)
 app.task(name="timed", timeout=0.05)(export)
 app.task(name="retried", timeout=600, retries=2, backoff=dibs.Backoff(first=10, jitter=False))(nothing)
@@ -97,6 +101,25 @@ def test_the_retry_after_a_kill_depends_on_each_jobs_own_task_and_attempt(execut
         executor.next_of(Finished)
 
     assert announced == [(600, 10), (900, None), (600, 20), (600, None), (600, 10)]
+
+
+def test_a_job_that_must_not_repeat_runs_only_after_its_mark_is_stored(executor, project):
+    def ask(**fields):
+        executor.run("once", **fields)
+        return executor.next_of(StartRequest, Finished).number
+
+    for number, fields in enumerate([{}, {"expires": 1}], 1):  # an expiry must not hide the answer
+        executor.handle.link.post(StartAnswer(ask(**fields), Released()))
+        assert executor.next_of(Starting, Finished) == Finished(number, Released())
+    executor.handle.cancels.request([ask()], math.inf)
+    assert executor.next_of(Starting, Finished) == Finished(3, Cancelled())
+    assert not (project.folder / "charged").exists()
+
+    executor.handle.link.post(StartAnswer(ask(), None))
+
+    assert executor.next_of(Starting, Finished) == Starting(4)
+    assert isinstance(executor.next_of(Finished).outcome, Done)
+    assert (project.folder / "charged").exists()
 
 
 def cancel(executor, uploading):

@@ -14,6 +14,14 @@ def slot_count():
 
 
 @pytest.fixture
-def worker(tmp_path, monkeypatch, slot_count):
-    with closing(SqliteWorld(tmp_path)) as world, SteppedWorker(world, monkeypatch, slot_count).running() as made:
+def options():
+    return {}
+
+
+@pytest.fixture
+def worker(tmp_path, monkeypatch, slot_count, options):
+    with (
+        closing(SqliteWorld(tmp_path)) as world,
+        SteppedWorker(world, monkeypatch, slots=slot_count, **options).running() as made,
+    ):
         yield made

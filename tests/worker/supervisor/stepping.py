@@ -89,7 +89,7 @@ class PlayedExecutor:
 class SteppedWorker:
     """A worker with one executor. Jobs are numbered from 1, and so are their first runs."""
 
-    def __init__(self, world, monkeypatch, slots):
+    def __init__(self, world, monkeypatch, **options):
         self.clock = Clock()
         for name, module in sys.modules.copy().items():
             if name.startswith("dibs.worker.supervisor.") and getattr(module, "time", None) is time:
@@ -98,7 +98,7 @@ class SteppedWorker:
         monkeypatch.setattr(supervisor, "reap_orphans", lambda _: None)  # the children of pytest are not orphans
         monkeypatch.setattr(supervisor.Supervisor, "_timeout", lambda _: 0.0)
         self.broker = world.open()
-        self.supervisor = supervisor.Supervisor(WorkerOptions(app="jobs:app", processes=1, slots=slots))
+        self.supervisor = supervisor.Supervisor(WorkerOptions(app="jobs:app", processes=1, **options))
         self._ready = _describe_app(world.url)
         self._count = 0
         self._has_exited = False
@@ -137,6 +137,18 @@ class SteppedWorker:
     def turn(self, *, after=0.0):
         self.clock.sleep(after)
         self.supervisor._turn()
+
+    def report(self, *frames):
+        self.executor.send(*frames)
+        self.turn()
+
+    def stop(self):
+        signal.raise_signal(signal.SIGTERM)
+        self.turn()
+
+    @property
+    def must_exit(self):
+        return self.supervisor._shutdown.must_exit(is_idle=self.supervisor._is_idle)
 
     def crash_executor(self):
         self.executor.kill()
