@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Cancelled, Dead, Done, Header, Limit, Released
+from dibs.brokers.sql.gate.ordering import OrderCheck
 from dibs.model.message import now_ms
 from tests.conformance.asking import drain_until
 from tests.conformance.gated import Shop
@@ -82,7 +83,8 @@ def test_a_job_behind_a_pending_retry_is_ready_and_says_why_it_waits(shop, book)
     assert (second.status(), second.info().attempt) == ("ready", 1)
 
 
-def test_a_delayed_job_keeps_its_place_until_it_is_cancelled(shop, book):
+def test_a_delayed_job_keeps_its_place_until_it_is_cancelled(shop, book, monkeypatch):
+    monkeypatch.setattr(OrderCheck, "check", lambda *_: False)  # this repair would free the key too, but late
     delayed, second = book.using(delay=HOUR).enqueue(7), book.enqueue(7)
     shop.has("books", waiting=1, delayed=1)
     assert shop.starts_nothing()

@@ -8,6 +8,7 @@ from dibs import Limit, Released, Unique
 from dibs.brokers.rates import as_unstarted
 from dibs.model.keys import read_keys
 from tests.conformance.deploying import Deployments
+from tests.support.waiting import until
 
 HOUR = 3600
 EACH, ALL = Limit("each", running=1).by("key"), Limit("all", running=1)
@@ -69,6 +70,15 @@ def test_a_waiting_job_pays_no_rate_and_a_start_pays_each(shop):
         ("hourly", 3, False),
         ("tokens", 1, True),
     ]
+
+
+def test_jobs_that_are_ready_together_keep_to_the_rate_of_their_second_limit(shop):
+    call = shop.task("call", limit=(EACH, HOURLY))
+    shop.app.enqueue_many(call.prepare(key) for key in range(3))
+
+    until(lambda: shop.consumer.receive(3))
+
+    shop.has("hourly", running=1, waiting=2)
 
 
 def test_an_unused_start_is_refunded_to_each_rate(shop):

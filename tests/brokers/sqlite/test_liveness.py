@@ -452,6 +452,26 @@ def test_an_idle_worker_opens_no_write_transaction(world: SqliteWorld) -> None:
     assert not [statement for statement in seen if "BEGIN" in statement]
 
 
+def test_a_recovery_that_fails_halfway_is_completed_and_each_job_counts_the_death(world, monkeypatch):
+    def requeue_one_and_fail(give_back, _):
+        give_back(1)
+        raise BrokerBusy("on purpose")
+
+    broker = world.open()
+    broker.send([job("a"), job("a")])
+    with Process(world.url, _HOLD) as worker:
+        assert worker.heard() == "2"
+        consumer = broker.consume(["a"], limit=2)
+        worker.kill()
+
+    with monkeypatch.context() as patch:
+        patch.setattr("dibs.brokers.sqlite.consumer.recovery.shrinking", requeue_one_and_fail)
+        with pytest.raises(BrokerBusy):
+            receive(consumer, 2)
+
+    assert [delivery.returns for delivery in receive(consumer, 2)] == [1, 1]
+
+
 def test_leaving_gives_back_at_no_cost(world: SqliteWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
