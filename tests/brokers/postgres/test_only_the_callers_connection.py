@@ -121,7 +121,7 @@ def test_only_an_equal_address_counts_as_the_same_database(installed, driver, mo
     with connect(driver, "postgresql://?service=shop") as own:
         caller = adopt(own.connection)
         if driver == "psycopg" and "service=" not in own.connection.info.dsn:  # libpq 16.3 does not report it
-            others.append(equal.pop())
+            equal.remove({"service": "shop"})
 
         assert [options for options in equal + others if is_same_database(caller, options)] == equal
         monkeypatch.setenv("PGHOST", "127.0.0.1")
