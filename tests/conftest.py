@@ -142,6 +142,13 @@ def root_user():
         pytest.skip("needs root")
 
 
+@pytest.fixture
+def readable_source(monkeypatch, pytestconfig):
+    """Lets a child process import dibs as another user, even if the clone is below a closed folder such as /root."""
+    monkeypatch.chdir(pytestconfig.rootpath)
+    monkeypatch.setenv("PYTHONPATH", "/proc/self/cwd/src")
+
+
 def make_world(name: str, request: pytest.FixtureRequest) -> World:
     """Return an empty world of that broker; a server is started only when the first test asks for it."""
     match name:

@@ -19,7 +19,7 @@ def test_a_producer_recreates_and_uses_a_queue_that_was_deleted_by_force(rabbit_
             f'Name = rabbit_misc:r(<<"/">>, queue, <<"{world.stored("a")}">>),'
             "{ok, Queue} = rabbit_amqqueue:lookup(Name),"
             "ok = ra:force_delete_server(quorum_queues, amqqueue:get_pid(Queue)),"
-            f'ok = rabbit_amqqueue:internal_delete({"Name" if RELEASE.version < (4,) else "Queue"}, <<"test">>).'
+            f'ok = rabbit_amqqueue:internal_delete({"Name" if RELEASE.version < (3, 12) else "Queue"}, <<"test">>).'
         )
 
         broker.send([job("a", b"after")])

@@ -17,6 +17,8 @@ from tests.support.rooted import as_root
 from tests.support.waiting import job
 from tests.support.worlds_sqlite import Process, SqliteWorld
 
+pytestmark = pytest.mark.usefixtures("readable_source")
+
 NOBODY = 65534
 
 #: Waits for a job that it ends itself, not as root: to root no file is closed.

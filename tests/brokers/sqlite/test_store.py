@@ -153,7 +153,7 @@ def test_read_only_is_said_so(target: str) -> None:
     assert "needs write access to the file" in done.stderr
 
 
-def test_a_directory_that_may_not_be_entered_is_said_so() -> None:
+def test_a_directory_that_may_not_be_entered_is_said_so(readable_source) -> None:
     with tempfile.TemporaryDirectory() as directory:
         closed = Path(directory) / "closed"
         closed.mkdir(mode=0o000)
