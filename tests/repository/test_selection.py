@@ -47,7 +47,7 @@ def world(): pass
 @pytest.fixture
 def root_user(): pass
 """,
-    "app/test_library.py": """
+    "conformance/test_library.py": """
 import pytest
 def test_each(world): pass
 def test_listed(world): pass
@@ -58,11 +58,12 @@ def test_mount(root_user): pass
 def test_sweep(size): pass
 """,
     "compat/releases.py": "NEWEST = None",
+    "conformance/operations/test_counts.py": "def test_count(world): pass",
     "app/test_alone.py": "def test_alone(): pass",
     "app/test_long.py": "def test_long(): pass",
     "worker/test_command.py": "def test_command(): pass",
     "worker/supervisor/test_part.py": "def test_part(): pass",
-    "nightly.txt": "app/test_long.py\napp/test_library.py::test_listed on rabbitmq",
+    "nightly.txt": "app/test_long.py\nconformance/test_library.py::test_listed on rabbitmq",
 }
 
 
@@ -81,9 +82,9 @@ def collect(folder, *options):
 @pytest.mark.parametrize(
     ("suite", "expected"),
     [
-        ("quick", {"each[sqlite]", "listed[sqlite]", "alone", "part"}),
+        ("quick", {"each[sqlite]", "listed[sqlite]", "count[sqlite]", "alone", "part"}),
         ("servers", {"each[postgres]", "each[rabbitmq]", "listed[postgres]"}),
-        ("system", {"mount", "command"}),
+        ("system", {"mount", "command", "count[postgres]", "count[rabbitmq]"}),
         ("rest", {"long", "listed[rabbitmq]"}),
         ("sweep", {"sweep[1]"}),
         ("thorough", {"sweep[2]"}),
@@ -96,7 +97,7 @@ def test_folders_and_fixtures_decide_where_a_test_runs(tmp_path, suite, expected
 def test_files_without_rabbitmq_run_last(tmp_path):
     names = re.findall(r"::test_(\S+)", collect(tmp_path, "--suite=quick", "--suite=servers"))
 
-    assert names[-2:] == ["alone", "part"]
+    assert sorted(names[-3:]) == ["alone", "count[sqlite]", "part"]
 
 
 def test_a_target_without_the_named_test_says_which_one_runs_it(tmp_path):

@@ -17,6 +17,8 @@ _SYSTEM_FOLDERS = {
     *("budgets", "cli", "crash", "dashboard", "django", "docs", "embedded", "examples", "figures", "incident"),
     *("interop", "repository", "sweeps", "tools/doctor", "tools/top", "worker"),
 }
+#: `make test` uses its servers only in these folders, whose tests claim, settle, recover and limit jobs.
+_SERVER_FOLDERS = {"brokers/postgres", "brokers/rabbitmq", "brokers/rabbitmq/gate", "conformance", "features"}
 #: These fixtures need root, or a program that `make system` installs.
 _SYSTEM_FIXTURES = {"certificate", "root_user", "start_pgbouncer"}
 #: Each of these folders has a target that provides its setup.
@@ -89,7 +91,9 @@ def suite_of(item):
         return "rest"
     if folder in _SYSTEM_FOLDERS or _SYSTEM_FIXTURES.intersection(item.fixturenames):
         return "system"
-    return "servers" if _servers_of(item) else "quick"
+    if not _servers_of(item):
+        return "quick"
+    return "servers" if folder in _SERVER_FOLDERS else "system"
 
 
 def lines_for(item):

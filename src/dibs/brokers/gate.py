@@ -168,7 +168,7 @@ class Gate(Protocol):
         """Return the limits that have paused keys, in a bounded time. Their terms may differ from those in `report`.
 
         Only the waiting jobs at the front of these queues are sure to be included.
-        Held by `tests/conformance/test_stuck.py`.
+        Held by `tests/conformance/operations/test_stuck.py`.
         """
         ...
 

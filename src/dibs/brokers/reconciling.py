@@ -16,7 +16,7 @@
 - Nothing is merged while the workers of a queue differ in a unique key. Another pass begins when they agree. See
   `MergeGuard`.
 
-`tests/conformance/test_reconciling.py`, `test_reconciling_queues.py` and `test_deployed_flows.py` hold the contract.
+`tests/conformance/deployments/` holds the contract.
 """
 
 from __future__ import annotations

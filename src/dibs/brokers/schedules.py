@@ -1,6 +1,6 @@
 """The contract for schedules, and the steps that brokers with transactions share.
 
-`tests/conformance/test_schedules.py` holds the contract. The rules themselves are in `dibs.schedules`.
+`tests/conformance/schedules/` holds the contract. The rules themselves are in `dibs.schedules`.
 """
 
 from __future__ import annotations

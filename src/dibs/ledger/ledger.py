@@ -1,4 +1,4 @@
-"""The contract for queries to a broker's ledger. `tests/conformance/test_ledger.py` holds it."""
+"""The contract for queries to a broker's ledger. `tests/conformance/operations/test_ledger.py` holds it."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class Ledger(Protocol):
     def count(self, selection: JobSelection) -> JobCounts:
         """Return how many jobs all pages of `jobs` have, at one moment. Takes a few seconds at most.
 
-        Held by `tests/conformance/test_job_counts.py`.
+        Held by `tests/conformance/operations/test_job_counts.py`.
         """
         ...
 
@@ -106,14 +106,14 @@ class Ledger(Protocol):
     def ready_since(self, queues: Collection[str]) -> dict[str, int]:
         """Return when the oldest ready job of each queue became ready. Queues without one are left out.
 
-        Takes a bounded time. Held by `tests/conformance/test_ready_since.py`.
+        Takes a bounded time. Held by `tests/conformance/operations/test_ready_since.py`.
         """
         ...
 
     def oldest_waiting(self, queues: Collection[str]) -> dict[str, tuple[str, int]]:
         """Return the id and time of each queue's oldest ready job. Unlike `ready_since`, include gated jobs.
 
-        Held by `tests/conformance/test_stuck.py`.
+        Held by `tests/conformance/operations/test_stuck.py`.
         """
         ...
 
@@ -184,7 +184,7 @@ class Ledger(Protocol):
     def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
         """Return the `limit` largest groups of errors in the window, without their releases.
 
-        `task` and `error` select a task's groups or one group. Held by `tests/conformance/test_errors.py`.
+        `task` and `error` select a task's groups or one group. Held by `tests/conformance/operations/test_errors.py`.
         """
         ...
 
@@ -198,7 +198,7 @@ class Ledger(Protocol):
     def queue_sums(self, window: Window, step: int) -> list[Minute]:
         """Return the statistics by column and queue, oldest first. `depth` is the largest count in the column.
 
-        `step` is the columns' width, from `Window.step`. Held by `tests/conformance/test_task_sums.py`.
+        `step` is the columns' width, from `Window.step`. Held by `tests/conformance/operations/test_task_sums.py`.
         """
         ...
 

@@ -131,7 +131,10 @@ class Flows(Protocol):
         ...
 
     def newest(self, status: FlowStatus | None, most: int) -> list[FlowInfo]:
-        """List flows as `Control.flows` does. Held, with `whole`, by `tests/conformance/test_flow_reports.py`."""
+        """List flows as `Control.flows` does.
+
+        Held, with `whole`, by `tests/conformance/operations/test_flow_reports.py`.
+        """
         ...
 
     def whole(self, job_id: str, most: int) -> tuple[FlowInfo, list[Member]] | None:

@@ -1,5 +1,5 @@
 -- The functions for triggers and for programs in other languages, at the end of this file. They store and read what
--- Python does, and run with the caller's rights. tests/brokers/postgres/test_sql_enqueue.py compares both.
+-- Python does, and run with the caller's rights. tests/brokers/postgres/clients/test_sql_enqueue.py compares both.
 -- sql_calls.sql has the present versions of dibs_unique_key_1 and dibs_enqueue_call_1.
 
 -- The options of each task, from the worker that started last. consumer/task_rows.py writes them.
