@@ -9,7 +9,10 @@ from __future__ import annotations
 
 import sqlite3
 import threading
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from operator import call
 from pathlib import Path
 
 from dibs.brokers.sqlite.storage.files import Files
@@ -67,12 +70,19 @@ class Checkpoints:
             if self._files.find_changed() is None or self._files.has_lost_wal():
                 # In one call into C, so that the handler of a signal that arrives during the checkpoint runs
                 # after the rollback, when it can enqueue.
-                cursor, _ = map(sqlite3.Connection.execute, (connection, self._gate), (_CHECKPOINT, "ROLLBACK"))
+                methods = _execute_of(connection), _execute_of(self._gate)
+                cursor, _ = map(call, methods, (_CHECKPOINT, "ROLLBACK"))
                 cursor.fetchone()
             elif self._files.has_successor():
                 _, pages, copied = connection.execute(_CHECKPOINT).fetchone()
                 if copied == pages:  # so the old database is complete, wherever it is now
                     self._files.remove_wal()
+
+
+def _execute_of(connection: sqlite3.Connection) -> Callable[[str], sqlite3.Cursor]:
+    """Return the method in C, unless a tracing library has wrapped the connection. Its proxy passes `isinstance`."""
+    is_real = issubclass(type(connection), sqlite3.Connection)
+    return partial(sqlite3.Connection.execute, connection) if is_real else connection.execute
 
 
 def wal_bytes(path: Path) -> int:
