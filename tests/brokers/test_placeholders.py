@@ -39,6 +39,19 @@ class StrictConnection(sqlite3.Connection):
         return StrictCursor(self)
 
 
+class WrappedCursor:
+    def __init__(self, cursor):
+        self._cursor = cursor
+
+    def __getattr__(self, name):
+        return getattr(self._cursor, name)
+
+
+class WrappingConnection(sqlite3.Connection):
+    def cursor(self):
+        return WrappedCursor(super().cursor())
+
+
 def double(number: int) -> int:
     return 2 * number
 
@@ -76,10 +89,12 @@ def test_the_programs_connection_gets_no_numbered_placeholder(tmp_path, monkeypa
 
 
 @pytest.mark.filterwarnings("ignore:binding")
-def test_the_programs_connection_may_allow_few_parameters(tmp_path, monkeypatch):
+@pytest.mark.parametrize("factory", [sqlite3.Connection, WrappingConnection])
+def test_the_programs_connection_may_allow_few_parameters(tmp_path, monkeypatch, factory):
     monkeypatch.setattr(placeholders, "_IS_AFFECTED", True)
     path = tmp_path / "shop.db"
-    with closing(sqlite3.connect(path)) as connection, closing(Dibs(f"sqlite:///{path}?share=1")) as app:
+    connection = sqlite3.connect(path, factory=factory)
+    with closing(connection), closing(Dibs(f"sqlite:///{path}?share=1")) as app:
         task = app.task(double)
         connection.setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 250)
 

@@ -32,15 +32,15 @@ class SqliteConnection(sqlite3.Connection):
             return super().executemany(statement, map(arrange, parameters))
 
 
-def adapt(cursor: sqlite3.Cursor) -> Connection:
+def adapt(connection: sqlite3.Connection, cursor: sqlite3.Cursor) -> Connection:
     """Let a cursor of the program's own connection run shared statements."""
-    return _AdaptedCursor(cursor) if _IS_AFFECTED and not _has_lowered_limit(cursor) else cursor
+    return _AdaptedCursor(cursor) if _IS_AFFECTED and not _has_lowered_limit(connection) else cursor
 
 
-def _has_lowered_limit(cursor: object) -> bool:
+def _has_lowered_limit(connection: sqlite3.Connection) -> bool:
     """A rewritten statement has more parameters, and a warning is better than an error."""
     kind, default = sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 32766
-    return isinstance(cursor, sqlite3.Cursor) and cursor.connection.getlimit(kind) < default
+    return hasattr(connection, "getlimit") and connection.getlimit(kind) < default  # a wrapper may lack it
 
 
 class _AdaptedCursor:

@@ -114,7 +114,7 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
     """Insert jobs in the connection's transaction. See `SqliteEngine.send_in`."""
     cursor = connection.cursor()
     cursor.row_factory = None  # the caller's may make anything of a row
-    inserter = choose_inserter(adapt(cursor), [jobs])
+    inserter = choose_inserter(adapt(connection, cursor), [jobs])
     with translated(path):
         _check_file(connection, path)
         if sqlite3.sqlite_version_info < _SAFE_CHECKPOINTS:
