@@ -1,4 +1,4 @@
-"""Checkpoints through an outage, and beside the transactions of callers."""
+"""Checkpoints and start marks through an outage, and beside the transactions of callers."""
 
 from contextlib import closing
 
@@ -14,6 +14,7 @@ from tests.brokers.postgres.gate_races import open_shop_fixture, race_fixture  #
 from tests.conformance.asking import a_run, life
 from tests.conformance.saving import hand_over, long_work, resumable, save, saved, start, values
 from tests.support.proxy import Proxy
+from tests.support.start_marks import mark
 from tests.support.waiting import receive, until
 
 pytestmark = pytest.mark.usefixtures("long_lease")
@@ -37,6 +38,22 @@ def test_a_save_takes_one_statement_outside_a_transaction(postgres_world, monkey
     save(consumer, delivery, last=1)
 
     assert (trips, broker.ledger.job("j").checkpoints) == ([1], {"last": 1})
+
+
+def test_a_start_mark_waits_for_the_disk_although_a_save_does_not(postgres_world):
+    _, consumer, delivery = start(postgres_world)
+    postgres_world.sql("""
+        CREATE TABLE commits (number serial, setting text);
+        CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN
+            INSERT INTO public.commits (setting) VALUES (current_setting('synchronous_commit')); RETURN NULL;
+        END $$;
+        CREATE CONSTRAINT TRIGGER at_commit AFTER UPDATE ON dibs.dibs_calls INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION note()
+    """)
+
+    assert mark(consumer, save(consumer, delivery, last=1)) == "stored"
+
+    assert postgres_world.sql("SELECT setting FROM commits ORDER BY number") == [("off",), ("on",)]
 
 
 def test_the_newest_save_of_an_outage_is_stored_after_it(postgres_world):

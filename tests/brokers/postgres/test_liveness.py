@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from dibs.brokers.postgres.consumer import lease
+from dibs.brokers.postgres.consumer import lease, recovery
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.errors import ReceiptLost
@@ -62,6 +62,37 @@ def test_the_first_receive_finds_the_job_of_a_worker_that_died_earlier(postgres_
     (again,) = postgres_world.open().consume(["a"], limit=1).receive(1)
 
     assert again.message.id == message.id
+
+
+def test_a_recovery_takes_only_the_jobs_of_the_dead_worker(postgres_world):
+    _, second, _ = deliveries = [hold(postgres_world)[1] for _ in range(3)]
+    judge = postgres_world.open().consume(["a"], limit=3)
+    make_steady(postgres_world)
+
+    postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 ms' WHERE worker = 2")
+
+    assert [each.message.id for each in receive(judge, 1, limit=3)] == [second.message.id]
+    assert postgres_world.sql("SELECT returns FROM dibs.dibs_states ORDER BY returns") == [(0,), (0,), (1,)]
+    assert [status(postgres_world, each) for each in deliveries] == ["running"] * 3
+
+
+def test_a_worker_that_returns_just_before_its_recovery_keeps_its_job(postgres_world, monkeypatch):
+    recover, results = recovery.Recovery._recover, []
+
+    def recover_after_a_heartbeat(checker, suspect):
+        postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 hour', beat = clock_timestamp()")
+        results.append(recover(checker, suspect))
+        return results[-1]
+
+    monkeypatch.setattr(recovery.Recovery, "_recover", recover_after_a_heartbeat)
+    _, delivery = hold(postgres_world)
+    postgres_world.open().consume(["a"], limit=1)
+    make_steady(postgres_world)
+
+    end_first_lease(postgres_world)
+    until(lambda: results)
+
+    assert status(postgres_world, delivery) == "running"
 
 
 def test_a_job_that_has_run_for_days_stays_with_its_worker(postgres_world, let_judge):

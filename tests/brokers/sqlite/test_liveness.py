@@ -529,3 +529,15 @@ def test_a_worker_that_stops_while_it_is_examined_causes_no_warning(world, caplo
 
     assert not registered._examine(seen)
     assert caplog.text == ""
+
+
+def test_a_worker_that_a_restore_has_unlisted_keeps_its_job_while_it_lives(world):
+    broker = world.open()
+    broker.send([message := job("a")])
+    holder, judge = (world.open().consume(["a"], limit=1) for _ in range(2))
+    receive(holder, 1)
+    judge._session.connection.execute("DELETE FROM dibs_workers WHERE id = ?", [holder._session.id])
+
+    judge._session._worker.requeue_orphans(())
+
+    assert broker.ledger.job(message.id).status == "running"

@@ -173,3 +173,15 @@ def test_a_job_that_must_not_repeat_is_buried_only_if_it_has_started(worker, end
     assert worker.stored() == ["dead", "ready"]
     (again,) = receive(worker.broker.consume(["a"], limit=1), 1)
     assert not has_start_mark(again.message)
+
+
+@with_two_slots
+@pytest.mark.parametrize("end", [SteppedWorker.crash_executor, kill_at_time_limit])
+def test_a_job_that_must_not_repeat_is_buried_although_another_may_have_ended_its_executor(worker, end):
+    worker.assign(started=2)
+    worker.report(StartRequest(1), TimerStarted(2, HOUR, HOUR, "failed"))
+    worker.executor.send(Starting(1))
+
+    end(worker)
+
+    assert [letter.message.id for letter in worker.broker.dead("a", limit=2)] == ["job-1"]
