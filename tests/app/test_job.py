@@ -559,16 +559,21 @@ def test_a_wait_that_is_given_up_before_it_has_begun_is_over_when_it_has(
 ) -> None:
     job = memory.task(name="work")(lambda: 7).enqueue()
     kind, may_begin, has_begun = type(memory.broker.ledger), threading.Event(), threading.Event()
+    is_about_to_begin = threading.Event()
 
     def watch(ledger: Any, id: str, *, is_ours: bool, watch: Any = kind.watch) -> Any:  # noqa: A002
+        is_about_to_begin.set()
         may_begin.wait(10)
         future = watch(ledger, id, is_ours=is_ours)
         has_begun.set()
         return future
 
     async def give_up() -> None:
-        with pytest.raises(ResultPending):
-            await job.aresult(timeout=0.05)
+        waiting = asyncio.create_task(job.aresult())
+        assert await asyncio.to_thread(is_about_to_begin.wait, 10)
+        waiting.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await waiting
         may_begin.set()
 
     monkeypatch.setattr(kind, "watch", watch)
