@@ -83,6 +83,14 @@ def test_a_new_job_overtakes_the_backlog_of_a_later_queue(world, app, tasks):
         assert_high_first(world, run(consumer, 38))
 
 
+def test_a_later_queue_fills_only_the_room_that_is_left(app, tasks):
+    fill(app, tasks["plain"], "high", 1)
+    fill(app, tasks["plain"], "low", 3)
+
+    with consume(app) as consumer:
+        assert len(receive(consumer, 3)) == 3
+
+
 def test_blocked_delayed_and_paused_jobs_do_not_stop_a_later_queue(app, tasks):
     fill(app, tasks["single"], "high", 2)
     tasks["plain"].using(delay=3600).enqueue()

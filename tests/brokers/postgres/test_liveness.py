@@ -66,12 +66,12 @@ def test_the_first_receive_finds_the_job_of_a_worker_that_died_earlier(postgres_
 
 def test_a_recovery_takes_only_the_jobs_of_the_dead_worker(postgres_world):
     _, second, _ = deliveries = [hold(postgres_world)[1] for _ in range(3)]
-    judge = postgres_world.open().consume(["a"], limit=3)
+    judge = postgres_world.open().consume(["a"], limit=1)
     make_steady(postgres_world)
 
     postgres_world.sql("UPDATE dibs.dibs_sessions SET lease = '1 ms' WHERE worker = 2")
 
-    assert [each.message.id for each in receive(judge, 1, limit=3)] == [second.message.id]
+    assert [each.message.id for each in receive(judge, 1)] == [second.message.id]
     assert postgres_world.sql("SELECT returns FROM dibs.dibs_states ORDER BY returns") == [(0,), (0,), (1,)]
     assert [status(postgres_world, each) for each in deliveries] == ["running"] * 3
 

@@ -9,6 +9,8 @@ from dibs.brokers.postgres.consumer import lease, worker_session
 from dibs.brokers.postgres.consumer.fast_path import PipeliningClaimer
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.consumer.held import Held
+from dibs.brokers.sql.workers import CLAIM_BITS
+from dibs.brokers.tables.states import RUNNING
 from dibs.errors import AccessRefused, BrokerBusy, BrokerUnavailable, StoreGone
 from dibs.outcome import Done
 from tests.brokers.postgres.consumers import hold, long_lease_fixture, no_polling_fixture, status  # noqa: F401
@@ -18,8 +20,8 @@ from tests.support.waiting import job, receive, until
 pytestmark = pytest.mark.usefixtures("long_lease")
 
 
-def lose_first_answer(monkeypatch, method):
-    """Let the server commit the next claim or settle, and break the connection before the consumer learns of it."""
+def lose_first_answer(monkeypatch, method, *, is_cut=True):
+    """Let the server commit the next claim or settle, and fail before the consumer learns of it."""
     original = getattr(SqlConsumer, method)
 
     def lose(consumer, argument):
@@ -28,20 +30,37 @@ def lose_first_answer(monkeypatch, method):
         held.add(list(consumer._claimer.held.values()))
         original(consumer, argument)
         consumer._claimer.held = held
+        if not is_cut:
+            raise BrokerBusy("a later statement failed")
         consumer._connection.close()
         raise errors.lost("the server", "cut")
 
     monkeypatch.setattr(SqlConsumer, method, lose)
 
 
-def test_a_claim_whose_answer_was_lost_is_requeued_at_no_cost(postgres_world, monkeypatch):
+@pytest.mark.parametrize("is_cut", [True, False])
+def test_a_claim_whose_answer_was_lost_is_requeued_at_no_cost(postgres_world, monkeypatch, is_cut):
     postgres_world.open().send([message := job("a")])
     consumer = postgres_world.open().consume(["a"], limit=1)
-    lose_first_answer(monkeypatch, "receive")
+    lose_first_answer(monkeypatch, "receive", is_cut=is_cut)
 
     (delivery,) = receive(consumer, 1)
 
     assert (delivery.message.id, delivery.returns) == (message.id, 0)
+
+
+def test_a_claim_that_an_earlier_connection_delivers_late_is_requeued_after_a_lease(postgres_world):
+    with Proxy(postgres_world.node.port) as proxy:
+        consumer = postgres_world.open(postgres_world.url_for(port=proxy.port)).consume(["a"], limit=1)
+        with closing(consumer):
+            proxy.cut()
+            assert consumer.receive(1) == []
+            postgres_world.open().send([message := job("a")])
+            postgres_world.sql("UPDATE dibs.dibs_states SET state = %s, receipt = %s", [RUNNING, 1 << CLAIM_BITS])
+
+            consumer._thread._next_comparison -= lease.LEASE
+
+            assert [each.message.id for each in receive(consumer, 1)] == [message.id]
 
 
 def test_a_cut_between_the_round_trips_of_a_claim_strands_no_job(postgres_world, monkeypatch):
