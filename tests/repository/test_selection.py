@@ -36,12 +36,13 @@ OTHER_FEATURES = [
 ]
 SHORT = {"quick", "servers"}
 GATE = {*SHORT, "system"}
+IN_MEMORY = {"each[memory]", "listed[memory]", "count[memory]"}
 SAMPLE = {
     "conftest.py": """
 import pytest
 pytest_plugins = ["tests.support.selection"]
 
-@pytest.fixture(params=["sqlite", "postgres", "rabbitmq"])
+@pytest.fixture(params=["memory", "sqlite", "postgres", "rabbitmq"])
 def world(): pass
 
 @pytest.fixture
@@ -84,7 +85,7 @@ def collect(folder, *options):
     [
         ("quick", {"each[sqlite]", "listed[sqlite]", "count[sqlite]", "alone", "part"}),
         ("servers", {"each[postgres]", "each[rabbitmq]", "listed[postgres]"}),
-        ("system", {"mount", "command", "count[postgres]", "count[rabbitmq]"}),
+        ("system", {"mount", "command", "count[postgres]", "count[rabbitmq]", *IN_MEMORY}),
         ("rest", {"long", "listed[rabbitmq]"}),
         ("sweep", {"sweep[1]"}),
         ("thorough", {"sweep[2]"}),

@@ -91,6 +91,8 @@ def suite_of(item):
         return "rest"
     if folder in _SYSTEM_FOLDERS or _SYSTEM_FIXTURES.intersection(item.fixturenames):
         return "system"
+    if folder.startswith("conformance") and _parameters(item).get("world") == "memory":
+        return "system"  # it shares SQLite's statements
     if not _servers_of(item):
         return "quick"
     return "servers" if folder in _SERVER_FOLDERS else "system"

@@ -1,4 +1,4 @@
-"""The contract for gated jobs, which are unique, limited or fair. `tests/conformance/test_gate*.py` hold it.
+"""The contract for gated jobs, which are unique, limited or fair. `test_gate*.py` in `tests/conformance/` hold it.
 
 - A key is in use while a consumer holds a job with that key. `receive` returns a gated job only if all its
   keys have room, however the job was enqueued or requeued. The exception is an expired job: it needs no keys, as the

@@ -133,7 +133,7 @@ class Flows(Protocol):
     def newest(self, status: FlowStatus | None, most: int) -> list[FlowInfo]:
         """List flows as `Control.flows` does.
 
-        Held, with `whole`, by `tests/conformance/operations/test_flow_reports.py`.
+        Held, with `whole`, by `tests/conformance/flows/test_flow_reports.py`.
         """
         ...
 
