@@ -72,7 +72,7 @@ demo: $(VENV)/.installed ## Run jobs on three workers and kill one
 quick: $(VENV)/.installed-dev ## Run the part of `make test` that needs no server
 	$(PYTEST) $(QUICK) $(ARGS)
 
-test: servers ## Test on SQLite, PostgreSQL and RabbitMQ: five minutes, without root
+test: servers ## Test on SQLite, PostgreSQL and RabbitMQ: a few minutes, without root
 	$(PYTEST) $(SHORT) $(ARGS)
 
 test-system: programs $(VENV)/.installed-npm ## Test the commands, crashes, the dashboard, Django and the manual
