@@ -7,13 +7,14 @@ during a checkpoint, so no commit overlaps, even from a process that skipped the
 
 from __future__ import annotations
 
+import operator
 import sqlite3
 import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from operator import call
 from pathlib import Path
+from typing import cast
 
 from dibs.brokers.sqlite.storage.files import Files
 from dibs.brokers.sqlite.storage.transactions import roll_back, take_write_lock
@@ -27,6 +28,7 @@ _PAGE_BYTES = 4096
 #: for ever. Two busy processes regularly need this much.
 WAL_BYTES = 2 * _PAGES * _PAGE_BYTES
 _CHECKPOINT = "PRAGMA wal_checkpoint(PASSIVE)"
+_call = cast("Callable[..., sqlite3.Cursor]", operator.call)
 
 
 class Checkpoints:
@@ -71,7 +73,7 @@ class Checkpoints:
                 # In one call into C, so that the handler of a signal that arrives during the checkpoint runs
                 # after the rollback, when it can enqueue.
                 methods = _execute_of(connection), _execute_of(self._gate)
-                cursor, _ = map(call, methods, (_CHECKPOINT, "ROLLBACK"))
+                cursor, _ = map(_call, methods, (_CHECKPOINT, "ROLLBACK"))
                 cursor.fetchone()
             elif self._files.has_successor():
                 _, pages, copied = connection.execute(_CHECKPOINT).fetchone()
