@@ -1,8 +1,11 @@
 """Schedules beside workers of the released version, and over a rollback."""
 
+import time
 from contextlib import closing
 
-from dibs import Every
+import pytest
+
+from dibs import Cron, Every
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Registration
 from tests.compat.releases import PYTHONS
@@ -35,3 +38,26 @@ def test_an_old_worker_runs_ticks_ends_no_schedule_and_works_alone_after_a_rollb
         assert fleet.runs()[job.id] == 1
         assert set(fleet.runs().values()) == {1}
         until(lambda: [each.name for each in app.schedules if each.last_success_at] == ["added", "declared"])
+
+
+@pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
+def test_an_old_worker_keeps_the_tick_of_a_rule_that_it_cannot_read_for_a_new_one(
+    shared_world, tmp_path, monkeypatch
+):
+    with Fleet(shared_world.url, tmp_path) as fleet:
+        app = fleet.app
+        old = fleet.start("declared:1", python=PYTHONS["0.5.0"]).wait_ready()
+        with monkeypatch.context() as past:
+            past.setattr(time, "time_ns", lambda: 10**18)
+            app.schedules.put("monthly", Cron("0 9 L * *"), fleet.note.prepare())
+
+        until(lambda: stored(app)["monthly"].rule_error)
+        fleet.wait_for_ticks("declared")
+        stop(old)
+        assert "Traceback" not in old.log
+        assert all(job.startswith("declared@") for job in fleet.runs())
+        fleet.start("declared:1")
+
+        until(lambda: app.schedules.get("monthly").last_success_at, within=120)  # the rule is tried once a minute
+        assert app.schedules.get("monthly").status == "active"
+        assert sum(count for job, count in fleet.runs().items() if job.startswith("monthly@")) == 1

@@ -1,4 +1,4 @@
-"""`Cron` and `Every`: a table of cases, a comparison with a walk through every minute, and bad input."""
+"""`Cron` and `Every`: a table of cases, comparisons with a walk through every minute and with cronsim, bad input."""
 
 import os
 import pickle
@@ -7,10 +7,12 @@ import re
 import subprocess
 import sys
 from datetime import UTC, date, datetime, timedelta
+from itertools import takewhile
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
 import pytest
+from cronsim import CronSim
 
 from dibs import BadOption, Cron, Every
 from dibs.schedules.records import _parse_rule
@@ -101,11 +103,56 @@ def test_cron_agrees_with_a_walk_through_every_minute(zone, day):
             assert (found if found <= moments[-1] else None) == wanted, (rule, moment)
 
 
+@pytest.mark.parametrize("zone", ["UTC", "Europe/Berlin", "America/New_York", "Australia/Sydney"])
+@pytest.mark.parametrize(
+    "days",
+    [
+        "L * *",
+        "15,L 2-4 *",
+        "L * 1",
+        "* * 5L",
+        "* * 0L",
+        "* * 7L,3",
+        "* * 1#1",
+        "* * 0#1,7#2",
+        "* * 4#5",
+        "1 * 2#3,6L",
+    ],
+)
+def test_days_that_count_from_an_end_of_the_month_agree_with_cronsim(days, zone):
+    """Clocks change at about 02:30 on the first, the second or the last Sunday of a month."""
+    start, end = (datetime(year, 1, 1, tzinfo=ZoneInfo(zone)) for year in (2023, 2033))
+    expected = [tick.isoformat() for tick in takewhile(end.__gt__, CronSim(f"30 2 {days}", start))]
+
+    assert len(expected) >= 40
+    assert ticks(Cron(f"30 2 {days}", zone=zone), start.isoformat(), len(expected)) == expected
+
+
+@pytest.mark.parametrize(
+    ("written", "shown", "numbers"),
+    [
+        ("l JUL *", "L jul *", "L 7 *"),
+        ("* * FRIL,Mon#1", "* * friL,mon#1", "* * 5L,1#1"),
+        ("* * sunl", "* * sunL", "* * 7l"),
+    ],
+)
+def test_the_end_of_a_month_is_accepted_in_any_case_and_shown_as_a_capital(written, shown, numbers):
+    rule = Cron(f"0 9 {written}")
+
+    assert rule.expression == f"0 9 {shown}"
+    assert rule == Cron(f"0 9 {written.swapcase()}")
+    assert ticks(rule, "2027-01-01T00:00Z", 12) == ticks(Cron(f"0 9 {numbers}"), "2027-01-01T00:00Z", 12)
+
+
 @pytest.mark.parametrize(
     ("rule", "start", "expected"),
     [
         (Cron("0 0 29 2 *"), "2096-03-01T00:00Z", "2104-02-29T00:00:00"),
         (Cron("0 0 30 2 mon"), "2026-01-01T00:00Z", "2026-02-02T00:00:00"),
+        (Cron("0 0 L 2 *"), "2099-03-01T00:00Z", "2100-02-28T00:00:00"),
+        (Cron("0 0 30,L 2 *"), "2027-03-01T00:00Z", "2028-02-29T00:00:00"),
+        (Cron("0 0 30 2 mon#1"), "2026-01-01T00:00Z", "2026-02-02T00:00:00"),
+        (Cron("0 0 * 2 mon#5"), "2072-03-01T00:00Z", "2112-02-29T00:00:00"),
         (Cron("*/60 */24 * * *"), "2026-01-01T00:00Z", "2026-01-02T00:00:00"),
         (Every(minutes=5), "2026-01-01T10:04:59.999999+02:00", "2026-01-01T08:05:00"),
         (Every(minutes=5), "2026-01-01T10:05Z", "2026-01-01T10:10:00"),
@@ -131,7 +178,26 @@ def test_the_next_tick_is_in_utc_by_default(rule, start, expected):
         ("Cron('0 9 * * * Asia/Tokyo')", "zone="),
         ("Cron('@every 5m')", "Every(minutes=5)"),
         ("Cron('@reboot')", "on_start"),
-        ("Cron('0 0 L * *')", "28-31"),
+        ("Cron('0 0 LW * *')", "check the date in the task"),
+        ("Cron('0 0 15W * *')", "check the date in the task"),
+        ("Cron('0 0 L-2 * *')", "check the date in the task"),
+        ("Cron('0 0 28-L * *')", "L alone or in a list"),
+        ("Cron('0 0 L/2 * *')", "L alone or in a list"),
+        ("Cron('0 0 5L * *')", "belong in the weekday field"),
+        ("Cron('0 0 mon#1 * *')", "belong in the weekday field"),
+        ("Cron('0 0 * * L')", "friL for its last Friday"),
+        ("Cron('0 0 * * L5')", "friL for its last Friday"),
+        ("Cron('0 0 * * fri#L')", "friL for its last Friday"),
+        ("Cron('0 0 * * mon#0')", "#1 to #5"),
+        ("Cron('0 0 * * mon#6')", "#1 to #5"),
+        ("Cron('0 0 * * mon-fri#1')", "one weekday"),
+        ("Cron('0 0 * * 8L')", "must be 0-7"),
+        ("Cron('0 L * * *')", "must be 0-23"),
+        ("Cron('0 0 L * ?')", "* instead of ?"),
+        ("Cron('0 0 ? * 6L')", "Sunday as 1"),
+        ("Cron('0 0 ? * 2#1')", "Sunday as 1"),
+        ("Cron('0 0 */2 * 5L')", "1-31/2"),
+        ("Cron('0 0 L * * #monthly')", "Leave out the"),
         ("Cron('0 0 ? * mon')", "* instead of ?"),
         ("Cron('0 17-9 * * *')", "write 17-23,0-9"),
         ("Cron('0 22-6/2 * * *')", "write 22,0,2,4,6."),

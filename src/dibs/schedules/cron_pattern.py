@@ -8,21 +8,27 @@ from __future__ import annotations
 
 import datetime as dt
 from bisect import bisect_left, bisect_right
+from calendar import monthrange
 
 import msgspec
 
+#: `L`: the last day of a month, or the last of its Fridays.
+LAST = -1
 _MINUTE, _DAY = dt.timedelta(minutes=1), dt.timedelta(days=1)
 
 
 class CronPattern(msgspec.Struct, frozen=True, kw_only=True):
-    """The values that each field allows, in ascending order. A date must match `days` or `weekdays`."""
+    """The values that each field allows, in ascending order. A date must match one of the three day fields."""
 
     minutes: tuple[int, ...]
     hours: tuple[int, ...]
+    #: May include `LAST`.
     days: tuple[int, ...]
     months: tuple[int, ...]
     #: Monday is 1, Sunday is 7.
     weekdays: tuple[int, ...]
+    #: Each has a weekday, and which of them in the month: 1 to 5, or `LAST`.
+    nth_weekdays: tuple[tuple[int, int], ...] = ()
     #: Whether each wall time ticks exactly once, even if a clock change skips or repeats it.
     has_fixed_hours: bool
 
@@ -52,7 +58,16 @@ class CronPattern(msgspec.Struct, frozen=True, kw_only=True):
         return dt.datetime.combine(day, dt.time(self.hours[0], self.minutes[0]))
 
     def _matches(self, day: dt.date) -> bool:
-        return day.month in self.months and (day.day in self.days or day.isoweekday() in self.weekdays)
+        if day.month not in self.months:
+            return False
+        weekday, days_left = day.isoweekday(), monthrange(day.year, day.month)[1] - day.day
+        return (
+            day.day in self.days
+            or weekday in self.weekdays
+            or (days_left == 0 and LAST in self.days)
+            or (weekday, (day.day + 6) // 7) in self.nth_weekdays
+            or (days_left < 7 and (weekday, LAST) in self.nth_weekdays)
+        )
 
     def _ticks_at(self, wall: dt.datetime, zone: dt.tzinfo) -> tuple[dt.datetime, ...]:
         first, second = _to_utc(wall, zone)

@@ -9,11 +9,12 @@ import datetime as dt
 import difflib
 import re
 import zoneinfo
+from collections.abc import Iterable
 
 import msgspec
 
 from dibs.errors import BadOption
-from dibs.schedules.cron_pattern import CronPattern
+from dibs.schedules.cron_pattern import LAST, CronPattern
 from dibs.text import notices
 
 _ALIASES = {
@@ -29,6 +30,7 @@ _ALIASES = {
 _LONGEST = 10_000
 _ITEM = re.compile(r"(?:\*|(?P<first>\w+)(?:-(?P<last>\w+))?)(?:/0*(?P<step>\d{1,9}))?", re.ASCII)
 _NUMBER = re.compile(r"0*([0-9]{1,2})")
+_NTH_WEEKDAY = re.compile(r"(?P<weekday>[0-9]+|[a-z]{3})(?:l|#(?P<nth>[1-5]))")
 _MONTH_DAYS = (31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
 #: Anything that some dialect of cron accepts in a field.
 _FIELD = r"(?:[\d*?/,#lw-]|sun|mon|tue|wed|thu|fri|sat|jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)+"
@@ -47,8 +49,8 @@ _HINTS = {
     r"^(\S+ ){0,4}\S*(, | ,)": "A list must have no spaces and no empty items.",
     rf"^({_FIELD} ){{5,6}}{_FIELD}$": "Seconds and years are not supported; for seconds, use Every(seconds=30).",
     r"^(\S+ ){5}|^@\w+ ": "Leave out the command of a crontab line.",
-    r"#|\b\d*(l|w|lw)\b": "L, W and # are not supported: run on all possible days, such as 28-31 or fri, and check "
-    "the date in the task.",
+    r"\b(\d*w|lw|l-\d+)\b": "W and L-n are not supported: run on all possible days, such as 26-31, and check the "
+    "date in the task.",
     r"\?.*\d\S*$": f"Write * instead of ?. {_NAME_THE_WEEKDAY}",
     r"\?": "Write * instead of ?.",
     r"\bh\b": "H is not supported. Write a number.",
@@ -95,18 +97,25 @@ def parse(expression: object) -> CronPattern:
         raise BadOption(f"Cron({expression!r}): {error}.{hint} Example: Cron('30 9 * * mon-fri')") from None
 
 
+def normalize(expression: str) -> str:
+    """Return a valid expression with single spaces, in lower case. L is a capital, because l looks like 1."""
+    return re.sub(r"(?<!ju)l\b", "L", " ".join(expression.lower().split()))
+
+
 def _parse_fields(fields: list[str]) -> CronPattern:
     if fields and fields[0].startswith("@"):
         raise BadOption(f"the only aliases are {', '.join(_ALIASES)}")
     if len(fields) != 5:
         raise BadOption(f"expected five fields (minute, hour, day of the month, month, weekday), got {len(fields)}")
     minute, hour, day, month, weekday = fields
+    weekdays, nth_weekdays = ((), ()) if weekday == "*" else _parse_weekdays(weekday)
     pattern = CronPattern(
         minutes=_parse_field(minute, _MINUTE),
         hours=_parse_field(hour, _HOUR),
         days=() if day == "*" and weekday != "*" else _parse_field(day, _DAY),
         months=_parse_field(month, _MONTH),
-        weekdays=() if weekday == "*" else _parse_field(weekday, _WEEKDAY),
+        weekdays=weekdays,
+        nth_weekdays=nth_weekdays,
         has_fixed_hours=not hour.startswith("*"),
     )
     if "*" not in (day, weekday) and "*/" in day + weekday:  # implementations of cron disagree about this
@@ -115,17 +124,40 @@ def _parse_fields(fields: list[str]) -> CronPattern:
             "or write a range such as 1-31/2 to run when either matches"
         )
     longest = max(_MONTH_DAYS[number - 1] for number in pattern.months)
-    if not pattern.weekdays and pattern.days[0] > longest:
+    if weekday == "*" and pattern.days[0] > longest:
         raise BadOption(f"this date never occurs, because month {month} has at most {longest} days")
     return pattern
 
 
+def _parse_weekdays(text: str) -> tuple[tuple[int, ...], tuple[tuple[int, int], ...]]:
+    """Return `CronPattern.weekdays` and `CronPattern.nth_weekdays`."""
+    weekdays: set[int] = set()
+    nth_weekdays: set[tuple[int, int]] = set()
+    for item in text.split(","):
+        if match := _NTH_WEEKDAY.fullmatch(item):
+            nth_weekdays.add((_parse_value(match["weekday"], _WEEKDAY) or 7, int(match["nth"] or LAST)))
+        elif "#" in item or "l" in item:
+            raise BadOption(
+                f"weekday {item!r} must be one weekday with #1 to #5 or L after it, such as mon#1 for the first "
+                "Monday of the month or friL for its last Friday"
+            )
+        else:
+            weekdays.update(value or 7 for value in _parse_item(item, _WEEKDAY))
+    return tuple(sorted(weekdays)), tuple(sorted(nth_weekdays))
+
+
 def _parse_field(text: str, field: _Field) -> tuple[int, ...]:
-    values = {value for item in text.split(",") for value in _parse_item(item, field)}
-    return tuple(sorted({value or 7 for value in values} if field is _WEEKDAY else values))
+    return tuple(sorted({value for item in text.split(",") for value in _parse_item(item, field)}))
 
 
-def _parse_item(item: str, field: _Field) -> range:
+def _parse_item(item: str, field: _Field) -> Iterable[int]:
+    if field is _DAY and item == "l":
+        return [LAST]
+    if field is _DAY and ("#" in item or "l" in item):
+        raise BadOption(
+            f"{field.label} {item!r} is not supported. Write L alone or in a list (15,L) for the last day. mon#1 and "
+            "friL belong in the weekday field"
+        )
     match = _ITEM.fullmatch(item)
     if match is None:
         raise BadOption(

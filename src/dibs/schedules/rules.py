@@ -91,7 +91,8 @@ class Cron(Rule):
 
     Args:
         expression: minute, hour, day of the month, month and weekday (0 and 7 are Sunday). Each is `*`, a value
-            (`5`, `jan`, `mon`), a range (`1-5`), a step (`*/15`, `10-50/20`) or a list of these. If both day fields
+            (`5`, `jan`, `mon`), a range (`1-5`), a step (`*/15`, `10-50/20`) or a list of these. The day `L` is the
+            last of the month, the weekday `mon#1` its first Monday, and `friL` its last Friday. If both day fields
             are restricted, either may match. Aliases: `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`,
             `@yearly` and `@annually`.
         zone: the name of an IANA time zone. "EST" and "MST" have no summer time, and cause a warning.
@@ -110,13 +111,13 @@ class Cron(Rule):
         super().__init__(catch_up, overlap)
         self._pattern = cron_syntax.parse(expression)
         self._zone = cron_syntax.load_zone(zone)
-        self._expression = " ".join(expression.lower().split())
+        self._expression = cron_syntax.normalize(expression)
         if not sys._getframe(1).f_globals.get("__name__", "").startswith("dibs."):  # noqa: SLF001 -- not a stored rule
             cron_syntax.warn_of_fixed_zone(zone)
 
     @property
     def expression(self) -> str:
-        """The expression in lower case, with single spaces."""
+        """The expression with single spaces, in lower case except for `L`."""
         return self._expression
 
     @property
