@@ -125,3 +125,17 @@ def test_celerys_option_for_the_app_is_dropped_under_manage_py(project):
 
 def test_a_worker_that_is_given_the_projects_name_is_told_to_omit_it(project):
     assert "name no app" in project.manage("dibs", "worker", "mysite", code=2)
+
+
+def test_a_worker_leaves_out_a_queue_and_exits_when_it_is_idle(project):
+    project.configure("backend['QUEUES'] = ['default', 'video']")
+
+    said = project.manage("dibs", "worker", "-p", "1", "--exclude-queue", "video", "--max-idle", "0.1")
+
+    assert "no job for 0.1 s" in said
+    assert "default" in said
+    assert "video" not in said
+
+
+def test_a_star_cannot_be_combined_with_an_exclusion(project):
+    assert "cannot be combined" in project.manage("dibs", "worker", "-q", "*", "--exclude-queue", "default", code=2)

@@ -42,6 +42,7 @@ def join(texts: list[str]) -> str:
 
 def make_app(url, namespace):
     app = Dibs(url, namespace=namespace)
+    app.queue("video")
     for function in (note, flaky, snoozing, endless, join):
         app.task(name=function.__name__, retries=1)(function)
     app.task(name="timed", timeout=0.1, retries=0)(endless)

@@ -129,6 +129,16 @@ def test_a_rate_holds_back_only_the_jobs_of_its_key(app, start_worker, starts):
     assert starts() == ["a", "a", "b"]
 
 
+def test_a_worker_skips_an_excluded_queue_and_exits_when_only_blocked_jobs_are_left(app, start_worker, starts):
+    app.enqueue_many([app.tasks["rated"].prepare("a", "a") for _ in range(3)])
+    excluded = app.tasks["note"].using(queue="video").enqueue("video")
+
+    assert start_worker("--exclude-queue", "video", "--max-idle", "0.1").wait() == 0
+
+    assert starts() == ["a", "a"]
+    assert excluded.status() == "ready"
+
+
 def test_an_ordered_job_waits_for_the_retry_before_it(app, start_worker, starts):
     app.tasks["ordered"].enqueue("a", failures=1)
     last = app.tasks["ordered"].enqueue("b")

@@ -154,11 +154,13 @@ class DrainCheck:
     """Asks whether queues are drained without blocking the caller, which must keep receiving meanwhile.
 
     Counting many queues on a distant server is slow, and RabbitMQ deliveries that are not received are requeued.
+    With `ignores_blocked`, jobs that wait for a limit or a key do not count as ready.
     """
 
-    def __init__(self, broker: Broker, names: Collection[str]) -> None:
+    def __init__(self, broker: Broker, names: Collection[str], *, ignores_blocked: bool = False) -> None:
         self._broker = broker
         self._names = names
+        self._ignores_blocked = ignores_blocked
         self._thread: threading.Thread | None = None
         self._answer: bool | Exception = False
         self._is_outdated = False
@@ -170,7 +172,7 @@ class DrainCheck:
     def poll(self) -> bool:
         """Return True if the broker has answered that the queues are drained. Raises as `Broker.queues` does."""
         if not self._broker.capabilities.pushes_deliveries:
-            return are_drained(self._broker.queues(self._names, only=True), self._names)
+            return self._ask()
         if self._thread is None:
             self._is_outdated = False
             self._thread = threading.Thread(target=self._count, name="dibs-drain-check", daemon=True)
@@ -179,15 +181,26 @@ class DrainCheck:
         if self._thread.is_alive():
             return False
         self._thread = None
+        if self._is_outdated:
+            return False
         if isinstance(self._answer, Exception):
             raise self._answer
-        return self._answer and not self._is_outdated
+        return self._answer
 
     def _count(self) -> None:
         try:
-            self._answer = are_drained(self._broker.queues(self._names, only=True), self._names)
+            self._answer = self._ask()
         except Exception as error:  # noqa: BLE001 -- `poll` raises it
             self._answer = error
+
+    def _ask(self) -> bool:
+        queues = self._broker.queues(self._names, only=True)
+        if self._ignores_blocked and any(info.ready and not info.is_paused for info in queues):
+            blocked = self._broker.gate.report().blocked
+            queues = [
+                msgspec.structs.replace(info, ready=max(0, info.ready - blocked.get(info.name, 0))) for info in queues
+            ]
+        return are_drained(queues, self._names)
 
 
 def known_queues(broker: Broker, names: Iterable[str]) -> frozenset[str]:

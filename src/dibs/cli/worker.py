@@ -25,8 +25,8 @@ no attempt. Neither their finally blocks nor their executor's on_stop hooks run.
 A second signal kills them at once.
 
 The exit code is 2 if the app cannot be imported, has no tasks or lacks a queue
-named with -q, or if the last executor cannot be replaced. With --reload, a
-worker that cannot load the app waits for a file to change.
+that an option names, or if the last executor cannot be replaced. With --reload,
+a worker that cannot load the app waits for a file to change.
 """
 EPILOG = """\
 JSON log (one object per line):
@@ -48,6 +48,8 @@ _FOREIGN_OPTIONS = {
     ),
     "-A.*|--app(=.*)?": "Name the app without an option, as module:app.",
     "-Q.*|--queues(=.*)?": "To choose queues, repeat -q QUEUE.",
+    "-X.*|--exclude[-_]queues(=.*)?": "To leave queues out, repeat --exclude-queue QUEUE.",
+    "--max-idle-time(=.*)?": "To exit after a time without a job, use --max-idle SECONDS.",
     "--(concurrency|threads)(=.*)?": "-p N sets the processes, and -c N the concurrent jobs in each.",
     "-B|--beat|--with-scheduler": "Schedules need no option: every worker runs them.",
 }
@@ -76,6 +78,14 @@ def configure(parser: Parser) -> None:
         help="only this queue; repeatable (default: all queues of the app)",
     )
     parser.add_argument(
+        "--exclude-queue",
+        action="append",
+        default=[],
+        dest="excluded_queues",
+        metavar="QUEUE",
+        help="all queues of the app except this one; repeatable",
+    )
+    parser.add_argument(
         "--queue-order",
         choices=("turns", "strict"),
         default="turns",
@@ -96,6 +106,12 @@ def configure(parser: Parser) -> None:
         "--preload", action="store_true", help="import the app once and fork the executors from it (Linux only)"
     )
     parser.add_argument("--burst", action="store_true", help="exit when no job is ready")
+    parser.add_argument(
+        "--max-idle",
+        type=read_seconds,
+        metavar="SECONDS",
+        help="exit after this time without a job; an outage of the broker does not count",
+    )
     parser.add_argument(
         "--reload", action="store_true", help="restart when a .py file under the working directory changes"
     )
@@ -129,10 +145,12 @@ def run(options: argparse.Namespace) -> int:
         app=options.app,
         url=options.url,
         queues=tuple(options.queues),
+        excluded_queues=tuple(options.excluded_queues),
         queue_order=options.queue_order,
         slots=options.slots,
         processes=options.processes,
         is_burst=options.burst,
+        max_idle=options.max_idle,
         grace=options.grace,
         max_memory=options.max_memory,
         max_jobs=options.max_jobs,

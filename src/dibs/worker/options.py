@@ -35,6 +35,8 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     url: str | None = None
     #: The queues to consume. If empty, all queues that the app names.
     queues: tuple[str, ...] = ()
+    #: The queues of the app that are not consumed. Only without `queues`.
+    excluded_queues: tuple[str, ...] = ()
     #: "strict" if each queue takes precedence over those after it, or "turns".
     queue_order: str = "turns"
     #: The number of jobs that an executor runs concurrently.
@@ -43,6 +45,8 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     processes: int | None = None
     #: Exit when no job is ready.
     is_burst: bool = False
+    #: Exit after this many seconds without a job. None means never.
+    max_idle: float | None = None
     #: Seconds that running jobs have to finish during a shutdown.
     grace: float = GRACE
 
@@ -63,8 +67,8 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     imports: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        if self.queue_order == "strict" and not self.queues:
-            raise BadOption("--queue-order strict needs the queues, the most urgent first: -q high -q low.")
+        self._check_queues()
+        self._check_max_idle()
         if self.slots < 1:
             raise BadOption(f"-c {self.slots}: an executor needs at least 1 slot.")
         if self.processes is not None and self.processes < 1:
@@ -84,6 +88,25 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
             if number is not None and number >= 2**64:  # the frame to an executor cannot carry it
                 raise BadOption(f"{flag} {number}: must be below 2**64. Omit it for no limit.")
         self._check_system()
+
+    def _check_queues(self) -> None:
+        if self.queues and self.excluded_queues:
+            raise BadOption(
+                "--exclude-queue cannot be combined with -q. Name either the queues to consume or those to leave out."
+            )
+        if self.queue_order == "strict" and not self.queues:
+            raise BadOption("--queue-order strict needs the queues, the most urgent first: -q high -q low.")
+
+    def _check_max_idle(self) -> None:
+        if self.max_idle is None:
+            return
+        if not 0 < self.max_idle < math.inf:
+            raise BadOption(
+                f"--max-idle {self.max_idle:g}: must be a number of seconds above 0. Omit it for no limit, or use "
+                "--burst to exit as soon as no job is ready."
+            )
+        if self.is_burst:
+            raise BadOption("--max-idle cannot be combined with --burst, which exits as soon as no job is ready.")
 
     def _check_system(self) -> None:
         if self.max_memory is not None and not reports_memory():

@@ -63,6 +63,7 @@ class BrokerClient:
         self._broker: Broker | None = None
         self._consumer: Consumer | None = None
         self._drain_check: DrainCheck | None = None
+        self._is_burst = False
         #: Whether the consumer is registered with the selector.
         self._is_listening = False
         #: The outcomes that wait to be stored, in lists and groups.
@@ -105,8 +106,9 @@ class BrokerClient:
         self.faults = self._consumer.faults
         self.faults.on_dead = ready.on_dead
         self.outcome_log.is_wanted = ready.logs_outcomes
-        if options.is_burst:
-            self._drain_check = DrainCheck(self._broker, self.queues)
+        self._is_burst = options.is_burst
+        if options.is_burst or options.max_idle is not None:
+            self._drain_check = DrainCheck(self._broker, self.queues, ignores_blocked=not options.is_burst)
         self._consumer.run_in_background()
         self.has_atomic_settle = self._broker.capabilities.has_atomic_settle
         if not self._broker.capabilities.counts_deaths:
@@ -395,10 +397,11 @@ class BrokerClient:
 
     def is_drained(self) -> bool:
         """Return whether the broker counts no ready job in this worker's queues."""
-        if self._drain_check is None or self._outcomes or self.scheduling.is_running or self.faults.has_rejection:
+        if self._drain_check is None or self._outcomes or self.faults.has_rejection:
             return False
         is_pruning = self._pruner is not None and self._pruner.is_running
-        if is_pruning or (self.reconciling is not None and not self.reconciling.is_caught_up):
+        has_chores = self._is_burst and (is_pruning or self.scheduling.is_running)  # only a burst's chores end
+        if has_chores or (self.reconciling is not None and not self.reconciling.is_caught_up):
             self._drain_check.reset()
             return False
         try:
@@ -409,6 +412,11 @@ class BrokerClient:
             return False
         # A job that was delivered during the count is not counted as ready, but can still be received.
         return self._consumer is None or not is_readable(self._consumer, 0.0)
+
+    def discard_count(self) -> None:
+        """Let `is_drained` ignore an answer that it has asked for earlier."""
+        if self._drain_check is not None:
+            self._drain_check.reset()
 
     def close(self, timeout: Callable[[], float]) -> None:
         """Store the remaining outcomes, retrying while `timeout` returns seconds, and close the consumer."""

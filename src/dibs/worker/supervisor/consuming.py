@@ -33,7 +33,8 @@ def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Bro
     """Connect to the app's broker and start consuming. Return the broker, the consumer and the queues.
 
     Raises:
-        UnknownQueue: `-q` names an undeclared queue that holds none of the app's jobs, or the app has no queue.
+        UnknownQueue: `-q` names an undeclared queue that holds none of the app's jobs, `--exclude-queue` names an
+            undeclared one, or no queue is left.
         BadURL: the broker cannot be shared with other processes.
         BrokerError: the broker cannot be used.
     """
@@ -56,6 +57,7 @@ def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Bro
             f"{options.app} has no task, no consumer and no queue: there is nothing to work on. Import the modules "
             "that define its tasks at the end of that module, and check that they use this app."
         )
+    queues = chosen or _exclude(names, options.excluded_queues, declared)
     broker = connect(address, namespace=ready.namespace, may_declare=ready.may_declare)
     if not broker.capabilities.is_shared:
         raise BadURL(
@@ -65,13 +67,27 @@ def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Bro
     broker.declare([*ready.queues, *of_families])
     for name in sorted(undeclared):
         log.warning("the app no longer declares this queue; running the jobs that are left in it queue=%s", name)
-    queues = chosen or tuple(names)
     consumer = ready.gating.consume(
         broker, queues, limit=max(options.slots, most_held(ready.url)) * options.executors
     )
     if options.queue_order == "strict" and len(queues) > 1:
         consumer.use_strict_order()
     return broker, consumer, queues
+
+
+def _exclude(names: list[str], excluded: tuple[str, ...], declared: dict[str, Queue]) -> tuple[str, ...]:
+    """Return `names` without the excluded queues. A typo is refused, because it would exclude nothing."""
+    if unknown := [name for name in excluded if name not in names]:
+        name = unknown[0]
+        cause = "The app declares no queue of that name."
+        if is_family(name) or "," in name:
+            cause = "Name each queue with its own --exclude-queue."
+        if name in declared or family_of(name, declared):
+            cause = "A queue that only a family declares needs no exclusion, because only -q selects it."
+        raise UnknownQueue(f"--exclude-queue {name!r}: {cause} You can exclude: {', '.join(names)}.")
+    if not (rest := tuple(name for name in names if name not in excluded)):
+        raise UnknownQueue(f"--exclude-queue leaves no queue to consume. The app has only: {', '.join(names)}.")
+    return rest
 
 
 def _find_in_families(names: list[str], declared: dict[str, Queue]) -> list[Queue]:

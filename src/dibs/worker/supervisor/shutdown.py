@@ -15,7 +15,7 @@ STOP_TIMEOUT = 5.0
 
 
 class Shutdown:
-    """Begins on a signal, at the end of a burst or on a changed file. A second signal ends the wait for jobs."""
+    """Begins on a signal, for lack of jobs or on a changed file. A second signal ends the wait for jobs."""
 
     def __init__(self, signals: Signals, grace: float) -> None:
         self._signals = signals

@@ -65,6 +65,7 @@ from dibs.worker.supervisor.executors.slow_starts import SlowStarts
 from dibs.worker.supervisor.executors.template import TemplateHandle
 from dibs.worker.supervisor.features.progress import AwaitedSaves, NoteCollector
 from dibs.worker.supervisor.features.start_marks import StartMarks
+from dibs.worker.supervisor.idle_exit import IdleExit
 from dibs.worker.supervisor.logins import ExecutorLogin, LoginChannel
 from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
 from dibs.worker.supervisor.monitoring.stacks import StackTaker
@@ -150,6 +151,7 @@ class Supervisor:
         self._shutdown = Shutdown(self._signals, options.grace)
         self._failure: Exception | None = None
         self._quiet_since = time.monotonic()
+        self._idle_exit = None if options.max_idle is None else IdleExit(options.max_idle, self._slots, self._client)
         #: Whether the last turn ended with a timer, and when to wake even without one. See `_timers`.
         self._has_timers, self._wake_at = True, math.inf
         #: The state that the metrics server reports. None without `--metrics`.
@@ -163,11 +165,11 @@ class Supervisor:
             self._serving = probes.serving(options.metrics, self._health)
 
     def run(self) -> None:
-        """Run until the worker is stopped or, with `--burst`, until no job is ready.
+        """Run until the worker is stopped, or until `--burst` or `--max-idle` ends it.
 
         Raises:
             AppNotFound: the app cannot be imported. The message has the details for the user.
-            UnknownQueue: `-q` names a queue that the app does not declare.
+            UnknownQueue: an option names a queue that the app does not declare.
             BadURL: the app's broker cannot be shared with other processes.
             BrokerError: the broker cannot be used.
             BadOption: the metrics address cannot be bound.
@@ -264,7 +266,7 @@ class Supervisor:
             yield _Timer(self._starts.timeout, after=self._starts.warn)
         if self._leaving:
             yield _Timer(lambda now: min(self._leaving.values()) - now, after=self._kill_late_leavers)
-        if shutdown.is_begun or self._signals.stops or self._has_changed or self._options.is_burst:
+        if shutdown.is_begun or self._signals.stops or self._has_changed or self._options.is_burst or self._idle_exit:
             yield _Timer(self._shutdown_timeout, after=self._check_for_shutdown)
         is_failing = client.faults.has_any or (snapshots.last is not None and snapshots.last.errors)
         if is_failing or (snapshots.is_stale and (snapshots.due is None or now >= snapshots.due)):
@@ -311,6 +313,8 @@ class Supervisor:
             self._snapshots.is_stale = True
         if self._options.is_burst and (deliveries or not self._slots.is_idle):
             self._quiet_since = time.monotonic()
+        if self._idle_exit is not None:
+            self._idle_exit.note_turn(has_received=bool(deliveries))
         if self._marks.requests or self._marks.orphans:
             self._marks.serve()
         if self._saves.requests:
@@ -743,11 +747,16 @@ class Supervisor:
             self._quiet_since = now
             if self._client.is_drained():
                 self._shutdown.begin(grace=None)
+        elif self._idle_exit is not None and self._idle_exit.is_due(now):
+            log.info("stopping; no job for %g s", self._options.max_idle)
+            self._shutdown.begin(grace=None)
 
-    def _shutdown_timeout(self, _: float) -> float | None:
+    def _shutdown_timeout(self, now: float) -> float | None:
         waits = [self._shutdown.left]
         if self._options.is_burst and self._client.is_connected:
             waits.append(_BURST_SILENCE)
+        if self._idle_exit is not None and not self._shutdown.is_begun:
+            waits.append(self._idle_exit.timeout(now))
         if self._has_changed is not None:
             waits.append(0.5)
         return min((wait for wait in waits if wait is not None), default=None)

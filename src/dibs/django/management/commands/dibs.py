@@ -75,7 +75,7 @@ class Command(BaseCommand):
         if args[0] in {"worker", "doctor"} and not options["skip_checks"]:
             self.check(tags=["dibs_schedules"])
         words, worker = list(args), _worker_options(args[1:] if args[0] == "worker" else ())
-        if "*" in worker.queue:
+        if "*" in worker.queue and not worker.exclude_queue:  # the worker refuses that combination
             words = ["worker", *worker.others, *["--reload"] * worker.reload]
             worker.queue = [name for name in worker.queue if name != "*"] + _undeclared_queues(app)
         if words[0] == "worker" and options["verbosity"] > 1:
@@ -149,6 +149,7 @@ def _find_app(alias: str) -> DjangoApp:
 def _worker_options(words: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="dibs worker", usage=argparse.SUPPRESS, add_help=False)
     parser.add_argument("-q", "--queue", action="append", default=[])
+    parser.add_argument("--exclude-queue", action="append")
     parser.add_argument("--reload", action="store_true")
     options, others = parser.parse_known_args(words)
     options.others = others

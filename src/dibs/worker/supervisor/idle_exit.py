@@ -1,0 +1,50 @@
+"""`--max-idle`: decides when a worker has been without a job for long enough."""
+
+from __future__ import annotations
+
+import math
+import time
+
+from dibs.worker.supervisor.broker_client import BrokerClient
+from dibs.worker.supervisor.slots import Slots
+
+#: Seconds between two checks of the connection, whose loss may not wake the supervisor.
+_WATCH_INTERVAL = 1.0
+#: Seconds between two questions to the broker, once the time is up.
+_ASK_INTERVAL = 0.5
+
+
+class IdleExit:
+    """The time starts when the worker has connected, and again after each job and each outage."""
+
+    def __init__(self, seconds: float, slots: Slots, client: BrokerClient) -> None:
+        self._seconds = seconds
+        self._slots = slots
+        self._client = client
+        #: The monotonic time of the next question to the broker. Infinite while the worker is not idle.
+        self._due = math.inf
+
+    def note_turn(self, *, has_received: bool) -> None:
+        """Follow the worker's state. Call this in each turn, after it has received jobs."""
+        if not (self._slots.is_idle and self._client.is_consuming):
+            self._due = math.inf
+        elif has_received or self._due == math.inf:
+            self._due = time.monotonic() + self._seconds
+            self._client.discard_count()
+
+    def timeout(self, now: float) -> float:
+        """Return the seconds until the next turn is needed."""
+        return min(self._due - now, _WATCH_INTERVAL)
+
+    def is_due(self, now: float) -> bool:
+        """Tell whether the time is up, and the broker confirms that no job waits for a worker.
+
+        A broker that has fallen silent looks like an empty one until its heartbeat times out.
+        """
+        if now < self._due:
+            return False
+        is_drained = self._client.is_drained()
+        self._due = time.monotonic() + _ASK_INTERVAL
+        if not self._client.is_consuming:  # the question has found an outage
+            self._due = math.inf
+        return is_drained
