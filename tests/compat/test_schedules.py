@@ -1,5 +1,7 @@
 """Schedules beside workers of the released version, and over a rollback."""
 
+import pickle
+import subprocess
 import time
 from contextlib import closing
 
@@ -8,7 +10,7 @@ import pytest
 from dibs import Cron, Every
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Registration
-from tests.compat.releases import PYTHONS
+from tests.compat.releases import NEWEST, PYTHONS
 from tests.schedules.fleet import Fleet, stop
 from tests.schedules.stage import stored, tick_until
 from tests.support.waiting import until
@@ -61,3 +63,13 @@ def test_an_old_worker_keeps_the_tick_of_a_rule_that_it_cannot_read_for_a_new_on
         until(lambda: app.schedules.get("monthly").last_success_at, within=120)  # the rule is tried once a minute
         assert app.schedules.get("monthly").status == "active"
         assert sum(count for job, count in fleet.runs().items() if job.startswith("monthly@")) == 1
+
+
+@pytest.mark.parametrize("release", [NEWEST])
+def test_a_pickled_rule_passes_through_an_old_program(release):
+    rule = Cron("0 9 1 * mon-fri", zone="Europe/Berlin")
+    program = "import pickle, sys; pickle.dump(pickle.load(sys.stdin.buffer), sys.stdout.buffer)"
+
+    back = pickle.loads(subprocess.check_output([PYTHONS[release], "-c", program], input=pickle.dumps(rule)))
+
+    assert back == rule

@@ -14,21 +14,24 @@ import msgspec
 
 #: `L`: the last day of a month, or the last of its Fridays.
 LAST = -1
+#: A weekday, and which of them in the month: 1 to 5, or `LAST`.
+NthWeekday = tuple[int, int]
 _MINUTE, _DAY = dt.timedelta(minutes=1), dt.timedelta(days=1)
 
 
 class CronPattern(msgspec.Struct, frozen=True, kw_only=True):
-    """The values that each field allows, in ascending order. A date must match one of the three day fields."""
+    """The values that each field allows, in ascending order. A date must match `days` or `weekdays`.
+
+    It is part of a pickled `Cron`, which an older version could not load with a new field.
+    """
 
     minutes: tuple[int, ...]
     hours: tuple[int, ...]
     #: May include `LAST`.
     days: tuple[int, ...]
     months: tuple[int, ...]
-    #: Monday is 1, Sunday is 7.
-    weekdays: tuple[int, ...]
-    #: Each has a weekday, and which of them in the month: 1 to 5, or `LAST`.
-    nth_weekdays: tuple[tuple[int, int], ...] = ()
+    #: Monday is 1, Sunday is 7. In no order.
+    weekdays: tuple[int | NthWeekday, ...]
     #: Whether each wall time ticks exactly once, even if a clock change skips or repeats it.
     has_fixed_hours: bool
 
@@ -60,13 +63,13 @@ class CronPattern(msgspec.Struct, frozen=True, kw_only=True):
     def _matches(self, day: dt.date) -> bool:
         if day.month not in self.months:
             return False
-        weekday, days_left = day.isoweekday(), monthrange(day.year, day.month)[1] - day.day
+        weekday, weekdays = day.isoweekday(), self.weekdays
         return (
             day.day in self.days
-            or weekday in self.weekdays
-            or (days_left == 0 and LAST in self.days)
-            or (weekday, (day.day + 6) // 7) in self.nth_weekdays
-            or (days_left < 7 and (weekday, LAST) in self.nth_weekdays)
+            or weekday in weekdays
+            or (weekday, (day.day + 6) // 7) in weekdays
+            or (LAST in self.days and _days_left(day) == 0)
+            or ((weekday, LAST) in weekdays and _days_left(day) < 7)
         )
 
     def _ticks_at(self, wall: dt.datetime, zone: dt.tzinfo) -> tuple[dt.datetime, ...]:
@@ -77,6 +80,10 @@ class CronPattern(msgspec.Struct, frozen=True, kw_only=True):
             wall += _MINUTE
             first, second = _to_utc(wall, zone)
         return (first,)
+
+
+def _days_left(day: dt.date) -> int:
+    return monthrange(day.year, day.month)[1] - day.day
 
 
 def _to_utc(wall: dt.datetime, zone: dt.tzinfo) -> tuple[dt.datetime, dt.datetime]:

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 import msgspec
 
 from dibs.errors import BadOption
-from dibs.schedules.cron_pattern import LAST, CronPattern
+from dibs.schedules.cron_pattern import LAST, CronPattern, NthWeekday
 from dibs.text import notices
 
 _ALIASES = {
@@ -31,6 +31,8 @@ _LONGEST = 10_000
 _ITEM = re.compile(r"(?:\*|(?P<first>\w+)(?:-(?P<last>\w+))?)(?:/0*(?P<step>\d{1,9}))?", re.ASCII)
 _NUMBER = re.compile(r"0*([0-9]{1,2})")
 _NTH_WEEKDAY = re.compile(r"(?P<weekday>[0-9]+|[a-z]{3})(?:l|#(?P<nth>[1-5]))")
+#: An attempt to use one of them, and not a word such as "jul".
+_HASH_OR_L = re.compile(r"#|(^|[^a-z]|sun|mon|tue|wed|thu|fri|sat|day)l(?![a-z])")
 _MONTH_DAYS = (31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
 #: Anything that some dialect of cron accepts in a field.
 _FIELD = r"(?:[\d*?/,#lw-]|sun|mon|tue|wed|thu|fri|sat|jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)+"
@@ -108,14 +110,12 @@ def _parse_fields(fields: list[str]) -> CronPattern:
     if len(fields) != 5:
         raise BadOption(f"expected five fields (minute, hour, day of the month, month, weekday), got {len(fields)}")
     minute, hour, day, month, weekday = fields
-    weekdays, nth_weekdays = ((), ()) if weekday == "*" else _parse_weekdays(weekday)
     pattern = CronPattern(
         minutes=_parse_field(minute, _MINUTE),
         hours=_parse_field(hour, _HOUR),
         days=() if day == "*" and weekday != "*" else _parse_field(day, _DAY),
         months=_parse_field(month, _MONTH),
-        weekdays=weekdays,
-        nth_weekdays=nth_weekdays,
+        weekdays=() if weekday == "*" else _parse_weekdays(weekday),
         has_fixed_hours=not hour.startswith("*"),
     )
     if "*" not in (day, weekday) and "*/" in day + weekday:  # implementations of cron disagree about this
@@ -124,26 +124,24 @@ def _parse_fields(fields: list[str]) -> CronPattern:
             "or write a range such as 1-31/2 to run when either matches"
         )
     longest = max(_MONTH_DAYS[number - 1] for number in pattern.months)
-    if weekday == "*" and pattern.days[0] > longest:
+    if not pattern.weekdays and pattern.days[0] > longest:
         raise BadOption(f"this date never occurs, because month {month} has at most {longest} days")
     return pattern
 
 
-def _parse_weekdays(text: str) -> tuple[tuple[int, ...], tuple[tuple[int, int], ...]]:
-    """Return `CronPattern.weekdays` and `CronPattern.nth_weekdays`."""
-    weekdays: set[int] = set()
-    nth_weekdays: set[tuple[int, int]] = set()
+def _parse_weekdays(text: str) -> tuple[int | NthWeekday, ...]:
+    weekdays: set[int | NthWeekday] = set()
     for item in text.split(","):
         if match := _NTH_WEEKDAY.fullmatch(item):
-            nth_weekdays.add((_parse_value(match["weekday"], _WEEKDAY) or 7, int(match["nth"] or LAST)))
-        elif "#" in item or "l" in item:
+            weekdays.add((_parse_value(match["weekday"], _WEEKDAY) or 7, int(match["nth"] or LAST)))
+        elif _HASH_OR_L.search(item):
             raise BadOption(
                 f"weekday {item!r} must be one weekday with #1 to #5 or L after it, such as mon#1 for the first "
                 "Monday of the month or friL for its last Friday"
             )
         else:
             weekdays.update(value or 7 for value in _parse_item(item, _WEEKDAY))
-    return tuple(sorted(weekdays)), tuple(sorted(nth_weekdays))
+    return tuple(weekdays)
 
 
 def _parse_field(text: str, field: _Field) -> tuple[int, ...]:
@@ -153,7 +151,7 @@ def _parse_field(text: str, field: _Field) -> tuple[int, ...]:
 def _parse_item(item: str, field: _Field) -> Iterable[int]:
     if field is _DAY and item == "l":
         return [LAST]
-    if field is _DAY and ("#" in item or "l" in item):
+    if field is _DAY and _HASH_OR_L.search(item):
         raise BadOption(
             f"{field.label} {item!r} is not supported. Write L alone or in a list (15,L) for the last day. mon#1 and "
             "friL belong in the weekday field"
