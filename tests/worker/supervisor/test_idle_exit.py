@@ -3,8 +3,12 @@
 from unittest.mock import PropertyMock, patch
 
 import pytest
+from msgspec.structs import replace
 
 from dibs.errors import BrokerUnavailable
+from dibs.model.message import now_ms
+from dibs.outcome import Cancelled, RetryIn
+from dibs.worker.frames import Finished
 from tests.worker.supervisor.stepping import returned
 
 MAX_IDLE = 100
@@ -36,6 +40,7 @@ def test_the_time_counts_from_the_end_of_the_last_job(worker):
     worker.turn(after=MAX_IDLE - 1)
     worker.assign(started=1)
     worker.turn(after=3 * MAX_IDLE)
+    assert worker.supervisor._shutdown_timeout(worker.clock.monotonic()) > 0
     worker.clock.sleep(MAX_IDLE / 2)
 
     worker.report(returned(1))
@@ -45,10 +50,23 @@ def test_the_time_counts_from_the_end_of_the_last_job(worker):
 
 def test_a_job_that_ends_in_the_turn_of_its_delivery_restarts_the_time(worker):
     worker.enqueue()
-    with patch.object(worker.supervisor._slots, "assign", return_value=[]):
+    with patch.object(worker.supervisor._slots, "assign", lambda jobs: [(job, Cancelled()) for job in jobs]):
         worker.turn(after=MAX_IDLE - 1)
 
     assert stays_for_the_whole_time(worker)
+
+
+def test_a_job_whose_task_the_worker_lacks_does_not_restart_the_time(worker):
+    worker.turn(after=MAX_IDLE - 1)
+    worker.assign(started=1)
+    message = replace(worker.handle.running[1].message, unknown_since=now_ms())
+    worker.report(Finished(1, RetryIn(4000, message)))
+    assert not worker.must_exit
+
+    worker.turn(after=2)
+
+    assert worker.must_exit
+    assert worker.stored() == ["delayed"]
 
 
 @pytest.mark.parametrize("outage", ["refusing", "disconnected"])

@@ -18,6 +18,7 @@ from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.brokers.faults import STORAGE, Faults, Rejected
 from dibs.client.gating import Gating
 from dibs.errors import BrokerError, ReceiptLost, StoreGone
+from dibs.execution.unknown_tasks import unknown_since
 from dibs.ledger.job_info import Note
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.deaths import with_follow_ups
@@ -71,6 +72,8 @@ class BrokerClient:
         self._interrupted: list[tuple[Delivery, Note]] = []
         #: The number of outcomes of each kind. A snooze and a requeue without a run do not count.
         self.ended: Counter[type[Outcome]] = Counter()
+        #: Set by each outcome, unless the worker lacks the job's task. `IdleExit` clears it.
+        self.has_ended_job = False
         #: Counts the stored outcomes if metrics are served.
         self.tally: OutcomeCounters | None = None
         self._warning_due = 0.0
@@ -202,10 +205,13 @@ class BrokerClient:
         """Keep the outcomes of jobs that are all done, like `end`."""
         self._outcomes.append(ended)
         self.ended[Done] += len(ended)
+        self.has_ended_job = True
 
     def end(self, delivery: Delivery, outcome: Outcome) -> None:
         """Log an outcome and keep it for `record`. A dead letter gets its `on_dead` jobs."""
-        if type(outcome) is not Done and self.reconciling is not None:
+        if type(outcome) is Done or unknown_since(delivery.message, outcome) is None:
+            self.has_ended_job = True
+        elif self.reconciling is not None:
             outcome = self.reconciling.judge_unknown_task(delivery.message, outcome, self._rerouter)
         if type(outcome) is Dead:
             outcome = with_follow_ups(outcome, self.private_tasks.mark(delivery.message), self.faults.on_dead)

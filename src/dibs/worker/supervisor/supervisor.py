@@ -314,7 +314,7 @@ class Supervisor:
         if self._options.is_burst and (deliveries or not self._slots.is_idle):
             self._quiet_since = time.monotonic()
         if self._idle_exit is not None:
-            self._idle_exit.note_turn(has_received=bool(deliveries))
+            self._idle_exit.note_turn()
         if self._marks.requests or self._marks.orphans:
             self._marks.serve()
         if self._saves.requests:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from dibs.brokers.reconciling import MergeGuard, Reconciler, Standing, with_tasks
-from dibs.execution.unknown_tasks import UnknownTasks, unknown_since
+from dibs.execution.unknown_tasks import UnknownTasks
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Outcome, RetryIn
@@ -70,9 +70,7 @@ class Reconciling:
         return self._request is None and not self._to_find and self._reconciler.is_caught_up
 
     def judge_unknown_task(self, message: Message, outcome: Outcome, rerouter: Rerouter) -> Outcome:
-        """Return the outcome to store. A job whose task this worker lacks may be passed on, or be out of time."""
-        if unknown_since(message, outcome) is None:
-            return outcome
+        """Return the outcome to store for a job whose task this worker lacks. It may be passed on, or be buried."""
         is_served_elsewhere = message.queue in self._standing.elsewhere.get(message.task or "", ())
         if is_served_elsewhere and isinstance(outcome, RetryIn):
             return replace(outcome, delay=rerouter.choose_delay(message.id, outcome.delay, time.monotonic()))
