@@ -85,7 +85,8 @@ _INTERNAL = {
     ),
 }
 _RULES = """\
-The [errors](errors.md) have a page of their own. `dibs.django.DibsBackend` is the `BACKEND` for
+The [errors](errors.md) have a page of their own. Any call raises `BadOption` or `BadName` for an invalid value.
+`dibs.django.DibsBackend` is the `BACKEND` for
 [Django's settings](django.md#settings), and `dibs.__version__` is the installed version.
 
 ## Async methods
@@ -100,9 +101,28 @@ the request may have reached the broker.
 Durations are seconds. A time that is an `int` counts milliseconds since 1970. Most such times have a twin that ends
 in `_at` and is an aware datetime, or None if the time is None: `info.started` and `info.started_at`."""
 #: The options that `cli.md` describes once. A command that has its own help text for one keeps its row.
-_COMMON_FLAGS = ("--url", "--app", "--json", "--yes")
+_COMMON_FLAGS = ("--url", "--app", "--json", "--yes", "--task", "--error", "--to", "--since", "--older", "--newer")
+_COMMAND_RULES = """\
+`dibs --version` prints the version, and `dibs --help` prints where this manual is installed.
+
+## Brokers and values
+
+A command uses `--url`, or else the app's URL, or else `DIBS_URL`, or else `sqlite:///dibs.db` in the working
+directory. Only `worker`, `send`, `enqueue` and `move` create a missing SQLite file or PostgreSQL schema.
+
+Options can come before, between or after arguments. Write `--` before an argument that starts with a dash. Whitespace
+and invisible characters around a value are removed, except in a message or an existing name. `TIME`, `AGE` and
+`SECONDS` take [times and durations](operations.md#times-durations-and-rates).
+
+## Exit codes
+
+The code is 0 after success, 1 after an error of the broker or the system, 3 if you did not confirm, and 130 after an
+interrupt. It is 2 for an invalid option, name, URL, app or JSON, and for an unknown job or schedule. A command with
+further codes names them."""
 #: Classes with an `__init__` that only dibs calls.
 _RETURNED = {"Task", "Job", "CurrentJob", "JobCall", "Control", "Schedules"}
+#: Causes of errors that `_RULES` states for all calls.
+_INVALID = {"a value is invalid.", "an argument is invalid."}
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
@@ -117,33 +137,27 @@ def _api():
     yield "Most programs need only these names:"
     yield _table(["Name", "Use it to"], [_row(_name_link(name), purpose) for name, purpose in _MAIN.items()])
     yield "The others follow by topic, and [a few are public only for compatibility](#public-only-for-compatibility)."
-    rows = [_row(topic, ", ".join(map(_name_link, names.split()))) for topic, names in _TOPICS.items()]
+    topics = _TOPICS | {"Results of a drain": "Outcome"}
+    rows = [_row(topic, ", ".join(map(_name_link, names.split()))) for topic, names in topics.items()]
     yield _table(["Topic", "Names"], rows)
     yield _RULES
     for name in [*_MAIN, *" ".join(_TOPICS.values()).split()]:
         yield from _entry(f"dibs.{name}")
+    yield "## dibs.Outcome"
+    yield "What `drain` and `advance` return for each run. It is one of these classes, whose `run` is a `Run`:"
+    yield "\n".join(map(_outcome, [*dibs.Outcome.__args__, dibs.Run]))
     yield "## Public only for compatibility"
-    yield (
-        "Workers and brokers use these names. They keep working, but new code rarely needs them. To learn how a job "
-        "has ended, call [`job.status()`](#jobstatus) or [`job.info()`](#jobinfo). The [wire format](wire.md) "
-        "describes what a message stores."
-    )
-    yield "\n".join(_compatible_names())
+    yield "Workers and brokers use these members. They keep working, but new code rarely needs them."
+    yield "\n".join(f"- Members of `dibs.{name}`: {_names(members)}." for name, members in _INTERNAL.items())
 
 
 def _name_link(name):
     return _link(f"`{name}`", f"dibs.{name}")
 
 
-def _compatible_names():
-    outcomes = dibs.Outcome.__args__
-    choices = _names(kind.__name__ for kind in outcomes)
-    yield f"- `dibs.Outcome`: What `drain` and `advance` return for each run: one of {choices}."
-    for kind in [*outcomes, dibs.Run]:
-        fields = f" Fields: {_names(kind.__struct_fields__)}." if kind.__struct_fields__ else ""
-        yield f"- `dibs.{kind.__name__}`: {inspect.getdoc(kind)}{fields}"
-    for name, members in _INTERNAL.items():
-        yield f"- Members of `dibs.{name}`: {_names(members)}."
+def _outcome(kind):
+    fields = f" Fields: {_names(kind.__struct_fields__)}." if kind.__struct_fields__ else ""
+    return f"- `dibs.{kind.__name__}`: {inspect.getdoc(kind)}{fields}"
 
 
 def _errors():
@@ -156,6 +170,11 @@ def _errors():
 
 def _is_error(value):
     return inspect.isclass(value) and issubclass(value, dibs.DibsError)
+
+
+def _is_in_tree(kind):
+    """Tell whether the tree of errors shows all bases of a class."""
+    return all(map(_is_error, kind.__bases__))
 
 
 def _entry(path):
@@ -180,7 +199,7 @@ def _class(kind):
     if "__init__" in methods and name not in _RETURNED and not _is_error(kind):
         yield _signature(name, methods["__init__"].args)
     yield _prose(ast.get_docstring(_definition(kind)))
-    if is_raised:
+    if is_raised and not _is_in_tree(kind):
         yield f"Subclass of {' and '.join(f'`{base.__name__}`' for base in kind.__bases__)}."
     fields = [line for base in owners for line in _fields(base)]
     public = {member: node for member, node in methods.items() if _is_public(kind, member)}
@@ -297,9 +316,8 @@ def _cli():
         commands = dict(_commands("dibs", _parser()))
     common = {flag: _usual_row(flag, commands.values()) for flag in _COMMON_FLAGS}
     yield "# Command line"
-    yield "`dibs COMMAND --help` prints the same text, including the [common options](#common-options)."
-    yield "`dibs --help` also prints where this manual is installed."
     yield from _command("dibs", commands.pop("dibs"), common)
+    yield _COMMAND_RULES
     yield "## Common options"
     yield "Each command below says which of these it takes."
     yield _table(["Option", "Meaning"], common.values())
@@ -324,7 +342,7 @@ def _command(name, parser, common):
     yield f"## {name}"
     yield _code(" ".join([name, *map(_argument, positional), "[options]"]))
     yield _prose(parser.description)
-    if own:
+    if own and own != rows[: len(positional) == 1]:  # the usage explains a single word such as ID
         yield _table(["Argument", "Meaning"], own)
     if shared:
         yield f"[Common options](#common-options): {_names(shared)}"
@@ -399,14 +417,15 @@ def _prose(text):
     paragraphs = re.split(r"\n\n+", (text or "").strip("\n"))
     paragraphs = [re.sub(r"`docs/([\w/-]+\.md)`", r"[\1](../\1)", paragraph) for paragraph in paragraphs]
     # An example may contain blank lines.
-    return "\n\n".join(map(_paragraph, paragraphs)).replace("\n```\n\n```text\n", "\n\n")
+    return "\n\n".join(filter(None, map(_paragraph, paragraphs))).replace("\n```\n\n```text\n", "\n\n")
 
 
 def _paragraph(text):
     title, _, body = text.partition("\n")
     if title in {"Args:", "Attributes:", "Raises:"}:
         items = [" ".join(item.split()).partition(": ") for item in re.split(r"\n(?=\S)", textwrap.dedent(body))]
-        return f"**{title}**\n\n" + "\n".join(f"- `{name}`: {_escape(meaning)}" for name, _, meaning in items)
+        lines = [f"- `{name}`: {_escape(meaning)}" for name, _, meaning in items if meaning not in _INVALID]
+        return "\n".join([f"**{title}**\n", *lines]) if lines else ""
     if text.startswith(" ") or "──" in text:
         return _code(textwrap.dedent(text))
     if title.endswith(":") and body.startswith(" "):

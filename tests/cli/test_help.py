@@ -41,11 +41,11 @@ VERBS = ["list", "show", "replay", "drop"]
 NEEDLESS = {"asyncio", "pika", "sqlite3", "ssl", "logging", "subprocess", "multiprocessing", "dibs.worker", "http"}
 
 
-def test_help_names_every_command_exit_code_and_variable(shell: Shell) -> None:
+def test_help_names_every_command_within_50_lines(shell: Shell) -> None:
     ran = shell.ok("--help")
 
     assert all(re.search(rf"\n    {command}\s", ran.out) for command in COMMANDS)
-    assert all(f"\n  {code}  " in ran.out for code in (0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 130))
+    assert len(ran.out.splitlines()) <= 50
     assert "DIBS_URL" in ran.out
     assert "DIBS_APP" in ran.out
 

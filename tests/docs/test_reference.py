@@ -25,7 +25,7 @@ def documented_names():
         members = re.findall(r"(?m)^### \w+\.(\w+)", text)
         members += re.findall(r"(?m)^- `(\w+)", attributes) + re.findall(r"`(\w+)`", twins)
         names.update(f"{owner}.{member}" for member in members)
-    for owner, text in re.findall(r"`(dibs\.\w+)`: (.*)", parts[COMPATIBILITY]):
+    for owner, text in re.findall(r"`(dibs\.\w+)`: (.*)", parts["dibs.Outcome"] + parts[COMPATIBILITY]):
         names.update(f"{owner}.{member}" for member in re.findall(r"`(\w+)`", text))
     return names
 

@@ -33,38 +33,14 @@ from dibs.model.url import mask
 from dibs.text.escaping import visible
 from dibs.version import VERSION
 
+_DESCRIPTION = """\
+A work queue for Python, on SQLite, PostgreSQL or RabbitMQ.
+For the options of a command, run: dibs COMMAND --help
+"""
 _EPILOG = """\
-broker:
-  A command uses --url, or else the app's URL, or else DIBS_URL, or else
-  sqlite:///dibs.db in the working directory. Only the commands worker, send,
-  enqueue and move create a missing SQLite file or PostgreSQL schema.
-
-values:
-  Options can come before, between or after arguments. Write -- before an
-  argument that starts with a dash. Whitespace and invisible characters around
-  a value are removed, except in a message or an existing name. AGE is a number
-  with a unit: 30s, 15min, 1h30m or '2 days'. SECONDS may have units too.
-
-exit codes:
-  0    success
-  1    broker or system error; dibs demo: a guarantee was broken
-  2    invalid option, name, URL, app or JSON; unknown job or schedule
-  3    not confirmed
-  4    dibs chaos: a guarantee was broken
-  5    dibs result: the job is dead
-  6    dibs result: the job was cancelled
-  7    dibs result: the job has not finished yet
-  8    dibs result: the job is done, but its result was not kept
-  9    dibs doctor found a problem; dibs status --check: a queue has no worker
-  130  interrupted
-
 environment:
-  DIBS_URL                 the broker, unless --url or the app names one
-  DIBS_APP                 the app as module:app, unless the command names one
-  DIBS_RELEASE             your application's version, which a worker reports
-  DIBS_SECRET_KEYS         the keys of Secret, for dibs worker and dibs enqueue
-  DIBS_DASHBOARD_TOKEN     the token for dibs dashboard
-  DIBS_DASHBOARD_PASSWORD  the password for dibs dashboard
+  DIBS_URL  the broker, unless --url or the app names one (default: dibs.db)
+  DIBS_APP  the app as module:app, unless the command names one
 """
 
 #: The most characters of a failed job's error in the command's last line.
@@ -153,11 +129,14 @@ def _parser(names: Iterable[str] = COMMANDS) -> argparse.ArgumentParser:
     parser = Parser(
         prog="dibs",
         usage="%(prog)s [-h] [--version] COMMAND ...",
-        description="A work queue for Python, on SQLite, PostgreSQL or RabbitMQ.",
+        description=_DESCRIPTION,
         epilog=_EPILOG,
+        add_help=False,
     )
     parser.is_main = True
-    parser.add_argument("--version", action="version", version=f"dibs {VERSION}", help="show the version and exit")
+    # The usage names both options. A section for them would push the commands off a screen of 50 lines.
+    parser.add_argument("-h", "--help", action="help", help=argparse.SUPPRESS)
+    parser.add_argument("--version", action="version", version=f"dibs {VERSION}", help=argparse.SUPPRESS)
     commands = parser.add_subparsers(
         prog="dibs",
         title="commands",

@@ -23,7 +23,7 @@ examples:
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the command's options."""
-    parser.add_argument("--role", help="the role that gets the rights (default: the URL's user)")
+    parser.add_argument("--role", help="the role that gets the privileges (default: the URL's user)")
     add_broker(parser)
 
 

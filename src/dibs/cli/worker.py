@@ -36,6 +36,10 @@ JSON log (one object per line):
   exception                     the traceback
   command                       the command that shows the failed job
 
+environment:
+  DIBS_RELEASE      your application's version, which the worker reports
+  DIBS_SECRET_KEYS  the keys of Secret; dibs enqueue reads them too
+
 examples:
   dibs worker tasks:app
   dibs worker shop/tasks.py --reload
