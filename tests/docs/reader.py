@@ -25,6 +25,9 @@ from tests.support.workers import ROOT, Worker
 DOCS = ROOT / "docs"
 MANUAL = sorted(page for page in DOCS.rglob("*.md") if "_build" not in page.parts)
 PAGES = [ROOT / "README.md", *MANUAL]
+README = (ROOT / "README.md").read_text()
+#: The README up to the end of the first job.
+FIRST_JOB = "\n## ".join(README.split("\n## ")[:2])
 _BLOCK = re.compile(r"(?:^<!-- ([^\n]*?) -->\n)?^```(\w+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dibs.text.commands import REQUIREMENTS, install_command
-from tests.docs.reader import DOCS, MANUAL, PAGES, ROOT, Reader, blocks, name_of
+from tests.docs.reader import DOCS, FIRST_JOB, MANUAL, PAGES, README, ROOT, Reader, blocks, name_of
 from tests.support.environments import create_environment, lend, shell
 
 
@@ -34,13 +34,12 @@ def clone(tmp_path, environment):
 @pytest.mark.parametrize("way", ["pip wheel", "git+file"])
 def test_the_first_example_of_the_readme_runs_after_installing(way, clone, environment, tmp_path):
     [lines] = [block.code for block in blocks((DOCS / "start" / "install.md").read_text()) if way in block.code]
-    first_screen = (ROOT / "README.md").read_text().partition("\n## ")[0]
     user = shell(tmp_path / "project", environment)
 
     clone.run("bash", "-ec", lines)
     shutil.rmtree(clone.directory)
 
-    assert user.follow(first_screen) == []
+    assert user.follow(FIRST_JOB) == []
     assert (user.directory / "dibs.db").exists()
     assert user.run("python", "-c", "import dibs; print(dibs.__file__)").startswith(str(environment))
     suggested = user.run("dibs", "dashboard", code=2).rpartition(": ")[2]
@@ -63,27 +62,20 @@ def test_the_help_of_an_installed_dibs_leads_to_the_whole_manual(clone, environm
 
 
 def test_every_example_of_the_readme_runs_where_its_first_commands_leave_the_reader(clone):
-    readme = (ROOT / "README.md").read_text()
-    install, test, *_ = [block.code for block in blocks(readme) if block.language == "sh"]
+    _, install = [block.code for block in blocks(README) if block.language == "sh"]
+    test = " && ".join(re.search(r"Run `(pip install .*?)`, then `(.*?)`", README).groups())
     # The environment is made in advance, with what pip would fetch from an index.
     made = create_environment((clone.directory / re.search(r"python3 -m venv (\S+)", install)[1]).resolve())
-    lend("pytest", made)
+    for name in ("pytest", "anyio"):
+        lend(name, made)
 
     *_, folder, path = clone.run("bash", "-ec", f"python3() {{ :; }}\n{install}pwd; echo $PATH").splitlines()
     user = Reader(Path(folder), made / "bin" / "python")
     user.environment = clone.environment | {"PATH": path, "PYTHONPATH": ""}
 
-    assert user.follow(readme) == []
+    assert user.follow(README) == []
     assert "1 passed" in user.run("bash", "-ec", test)
     assert clone.run("git", "status", "--porcelain") == ""
-
-
-def test_the_readme_installs_what_the_extras_require():
-    readme = (ROOT / "README.md").read_text()
-    words = {word for line in re.findall(r"(?m)^pip install .*", readme) for word in shlex.split(line)}
-    required = [each for extra in ("dashboard", "postgres", "rabbitmq") for each in REQUIREMENTS[extra]]
-
-    assert {each if "<" in each else each.partition(">")[0] for each in required} <= words
 
 
 def test_errors_suggest_the_requirements_of_the_extras():

@@ -8,7 +8,7 @@ import zipfile
 import pytest
 
 from dibs.version import VERSION
-from tests.docs.reader import ROOT
+from tests.docs.reader import FIRST_JOB, ROOT
 from tests.support.environments import create_environment, shell
 from tools.dist import describe, tracked_files
 
@@ -73,14 +73,13 @@ def test_links_and_pictures_lead_to_the_tag_or_become_text():
 @pytest.mark.parametrize("installer", INSTALLERS)
 @pytest.mark.parametrize("distribution", [WHEEL, SDIST], ids=["wheel", "sdist"])
 def test_the_first_job_of_the_readme_runs_after_installing(distribution, installer, tmp_path):
-    first_screen = (ROOT / "README.md").read_text().partition("\n## ")[0]
     environment = create_environment(tmp_path / "environment")
     user = shell(tmp_path / "project", environment)
     user.environment["VIRTUAL_ENV"] = str(environment)
 
     user.run(*INSTALLERS[installer].split(), distribution)
 
-    assert user.follow(first_screen) == []
+    assert user.follow(FIRST_JOB) == []
     assert (user.directory / "dibs.db").exists()
     assert user.run("dibs", "--version") == f"dibs {VERSION}\n"
     assert user.run("python", "-c", "import dibs; print(dibs.__file__)").startswith(str(environment))

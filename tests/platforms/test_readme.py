@@ -1,4 +1,4 @@
-"""The README from top to bottom. Its code and commands are read from the file."""
+"""The README from top to bottom, and two guides that it links. Code and commands are read from the pages."""
 
 import re
 from itertools import pairwise
@@ -6,12 +6,25 @@ from itertools import pairwise
 from tests.platforms.project import ROOT, SERVERS, has_ended
 from tests.support.waiting import until
 
-README = (ROOT / "README.md").read_text(encoding="utf-8")
-CODE = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
+PAGES = ("README.md", "docs/start/tutorial.md", "docs/web/django.md")
+TEXT = "".join((ROOT / page).read_text(encoding="utf-8") for page in PAGES)
+CODE = re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL)
 #: The examples that are named files.
 FILES = {found[1]: code for code in CODE if (found := re.match(r"# (\w+\.py)\n", code))}
 ALL_TASKS = "".join(code for code in CODE if code.startswith("# tasks.py"))
 
+OPTIONS = """
+from dibs import Cron, Limit
+
+@app.task(retries=5, timeout=30)
+async def fetch(url: str) -> None: ...
+
+@app.task(schedule=Cron("0 3 * * *", zone="Europe/Berlin"))
+def nightly_report() -> None: ...
+
+@app.task(unique="customer_id", limit=Limit("crm", running=2))
+def sync(customer_id: int) -> None: ...
+"""
 MANAGE = """
 import os, sys
 from django.core.management import execute_from_command_line
@@ -38,7 +51,7 @@ def total(a: int, b: int) -> int:
 
 
 def command(start):
-    line, *_ = re.findall(rf"^\$ ({re.escape(start)}.*?)(?: +#.*)?$", README, re.MULTILINE)
+    line, *_ = re.findall(rf"^\$ ({re.escape(start)}.*?)(?: +#.*)?$", TEXT, re.MULTILINE)
     return line
 
 
@@ -69,8 +82,15 @@ def test_the_export_continues_with_the_next_page_after_ctrl_c(project):
     assert pages == [str(page) for page in range(len(pages))]
 
 
-def test_the_recipes_run(project):
-    project.write("tasks.py", ALL_TASKS)
+def test_only_the_committed_order_is_shipped(project):
+    project.write("orders.py", FILES["orders.py"])
+    project.paste(command('python -c "from orders'))
+
+    assert re.findall(r"shipping a \w+", project.paste(command("dibs worker orders"))) == ["shipping a book"]
+
+
+def test_tasks_with_a_time_limit_a_schedule_and_keys_run(project):
+    project.write("tasks.py", FILES["tasks.py"] + OPTIONS)
     script = """
 from tasks import *
 print(fetch.enqueue("page").result(), sync.enqueue(7).result())
@@ -107,8 +127,8 @@ def test_manage_py_runs_a_worker_until_ctrl_c(project):
 
 
 def test_another_worker_starts_the_message_of_a_killed_one(project):
-    project.write("tasks.py", ALL_TASKS)
-    start = command("dibs worker tasks:app -p").split()
+    project.write("tutorial.py", FILES["tutorial.py"])
+    start = command("dibs worker tutorial:app").split()
     workers = [project.start(*start), project.start(*start)]
 
     assert len(project.paste(command("dibs send").replace("Pune", "Pune" + "." * 100)).split()) == 2
