@@ -1,17 +1,30 @@
 """The examples of every page of the manual. `reader.py` has the rules."""
 
 import re
+from pathlib import Path
 
 import pytest
 
-from tests.docs.reader import MANUAL, PAGES, Reader, blocks, missing, name_of
+from tests.docs.reader import DOCS, MANUAL, PAGES, Reader, blocks, missing, name_of
 
 WITH_EXAMPLES = [page for page in MANUAL if any(block.is_example for block in blocks(page.read_text()))]
+#: Programs that try a recipe's code. Each runs as the last example of its page.
+CHECKS = {
+    DOCS / "recipes" / f"{file.stem.replace('_', '-')}.md": file
+    for file in Path(__file__).with_name("recipe_checks").glob("*.py")
+}
 
 
 @pytest.mark.parametrize("page", WITH_EXAMPLES, ids=name_of)
 def test_the_examples_of_a_page_run_and_print_what_it_shows(page, tmp_path):
-    assert Reader(tmp_path).follow(page.read_text()) == []
+    check = f"```python\n{CHECKS[page].read_text()}```\n" if page in CHECKS else ""
+
+    assert Reader(tmp_path).follow(page.read_text() + check) == []
+
+
+def test_every_check_has_its_recipe():
+    assert CHECKS
+    assert set(CHECKS) <= set(WITH_EXAMPLES)
 
 
 def test_every_mark_is_known():

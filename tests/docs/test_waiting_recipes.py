@@ -1,8 +1,9 @@
-"""The manual's recipes for an approval and for an existing job, as printed, with a real worker on each broker."""
+"""The manual's recipes in which a job waits, as printed, with a real worker on each broker."""
 
 import importlib.util
 import sys
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -24,7 +25,7 @@ def hold(job):
     try:
         yield
     finally:
-        if job.task in ("orders.ship", "announcing.render"):
+        if job.task in ("orders.ship", "announcing.render", "plans.export"):
             with open("runs", "a") as runs:
                 print(job.id, file=runs)
             while pathlib.Path("held").exists():
@@ -36,7 +37,7 @@ def hold(job):
 def start(shared_world, tmp_path, monkeypatch):
     """Return a function that imports a recipe, and starts its worker."""
 
-    def start_recipe(page, name):
+    def start_recipe(page, name, slots=2):
         (code,) = [each.code for each in blocks((DOCS / page).read_text()) if each.code.startswith(f"# {name}.py")]
         app = f"Dibs({shared_world.url!r}, namespace={getattr(shared_world, 'namespace', '')!r})"
         (path := tmp_path / f"{name}.py").write_text(code.replace("Dibs()", app) + ADDITIONS)
@@ -44,7 +45,7 @@ def start(shared_world, tmp_path, monkeypatch):
         monkeypatch.setitem(sys.modules, name, module)
         spec.loader.exec_module(module)
         stack.callback(module.app.close)
-        worker = Worker(f"{name}:app", "-p", "1", "-c", "2", directory=tmp_path / "logs", env={}, cwd=tmp_path)
+        worker = Worker(f"{name}:app", "-p", "1", "-c", str(slots), directory=tmp_path / "logs", env={}, cwd=tmp_path)
         stack.enter_context(worker).wait_ready()
         return module
 
@@ -94,3 +95,47 @@ def test_a_job_without_retries_waits_for_an_existing_one(start, tmp_path, is_in_
     held.unlink()
 
     assert last.result(timeout=TIMEOUT) == "Watch /videos/7.mp4"
+
+
+def test_each_plan_runs_as_many_exports_as_it_has_lanes(start, tmp_path):
+    plans = start("recipes/tenant-plans.md", "plans", slots=8)
+    (held := tmp_path / "held").touch()
+    (runs := tmp_path / "runs").touch()
+    jobs = {plan: [plans.start_export(plan, plan, report) for report in range(6)] for plan in ("free", "paid")}
+
+    until(lambda: len(runs.read_text().split()) >= 4)
+
+    assert set(runs.read_text().split()) == {job.id for job in (*jobs["free"][:1], *jobs["paid"][:3])}
+    held.unlink()
+    assert [job.result(timeout=TIMEOUT) for job in (*jobs["free"], *jobs["paid"])] == [None] * 12
+
+
+def test_a_failure_holds_its_key_until_a_retry_or_a_cancel(start, tmp_path):
+    books = start("recipes/hold-order.md", "books")
+    failed = [books.book.using(retries=0).enqueue(account, "deposit") for account in (1, 2)]
+    until(lambda: all(snoozes_of(books, job.id) for job in failed))
+    for account in (1, 2, 3):
+        (tmp_path / f"account-{account}").mkdir()
+    *behind, other = [books.book.enqueue(account, "withdrawal") for account in (1, 2, 3)]
+    other.result(timeout=TIMEOUT)
+    assert [job.status() for job in behind] == ["ready", "ready"]
+
+    books.app.control.retry(failed[0].id)
+    failed[1].cancel()
+
+    assert [job.result(timeout=TIMEOUT) for job in behind] == [None, None]
+    assert (tmp_path / "account-1" / "entries").read_text().split() == ["deposit", "withdrawal"]
+    assert (tmp_path / "account-2" / "entries").read_text().split() == ["withdrawal"]
+
+
+def test_a_reminder_moves_to_a_later_and_an_earlier_time(start):
+    reminders = start("recipes/postpone.md", "reminders")
+    now = datetime.now(UTC).replace(microsecond=0)
+    job = reminders.remind.using(at=now + timedelta(days=1)).enqueue(7)
+
+    reminders.remind.using(at=now + timedelta(days=3)).enqueue(7)
+    until(lambda: job.info().due_at == now + timedelta(days=3, seconds=1))
+    reminders.remind.using(at=now).enqueue(7)
+
+    assert job.result(timeout=TIMEOUT) is None
+    assert len(reminders.app.jobs(task="reminders.remind").jobs) == 1

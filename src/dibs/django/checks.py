@@ -221,7 +221,7 @@ def _check_server(alias: str, address: Address, app: str) -> Iterator[checks.Che
         yield checks.Warning(f"TASKS[{alias!r}] cannot connect to its database. {error}", id="dibs.W010")
         return
     if server is not None and (server.denials or (server.missing and not server.may_install)):
-        lacks = server.denials[0] if server.denials else "the right to create dibs' tables"
+        lacks = server.denials[0] if server.denials else "the privilege to create dibs' tables"
         yield checks.Warning(
             f"TASKS[{alias!r}] cannot use the schema {server.schema_name!r}: the role {server.role!r} lacks {lacks}.",
             hint=f"Name a schema that the role owns in TASKS[{alias!r}]['OPTIONS']['schema'], or let an "

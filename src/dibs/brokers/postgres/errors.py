@@ -18,7 +18,7 @@ _TOO_LARGE = ("54", _NO_MEMORY)
 _BAD_VALUE = ("22", "23", "P0")
 _MISSING = ("3F000", "42P01", "42883")
 _DENIED = "42501"
-#: Begins the advice for a missing right. A caller that knows the cause replaces the text from here on.
+#: Begins the advice for a missing privilege. A caller that knows the cause replaces the text from here on.
 ROW_SECURITY = "If row-level security is enabled on dibs' tables, disable it there"
 
 
@@ -76,8 +76,8 @@ def translate(sqlstate: str, message: str, location: str, *, is_committing: bool
         error = Refused(f"{location} refused a statement: {message} (SQLSTATE {sqlstate}).", sqlstate=sqlstate)
     elif sqlstate == _DENIED:
         error = AccessRefused(
-            f"The role of {location} lacks a right: {message}. {ROW_SECURITY}; {command('doctor')} names them. "
-            "Otherwise an administrator can create dibs' schema and grant the rights with the SQL from: "
+            f"The role of {location} lacks a privilege: {message}. {ROW_SECURITY}; {command('doctor')} names them. "
+            "Otherwise an administrator can create dibs' schema and grant the privileges with the SQL from: "
             f"{command('schema')}"
         )
     elif sqlstate in _MISSING:

@@ -78,7 +78,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
             severity="problem",
             what=f"Role {server.role!r} lacks {list_names(server.denials)}.",
             why="Producers and workers need to read and write all of dibs' tables. A restore with --no-owner or "
-            "--no-acl drops these rights.",
+            "--no-acl drops these privileges.",
             mend=_by_administrator(snapshot, server),
         )
     if server.row_security:

@@ -116,7 +116,7 @@ class CallerTransactions:
         if (answer := caller.fetch(_LACKING, database.schema)) is None:
             raise self._elsewhere(caller)
         if lacking := json.loads(answer):
-            more = f" and {len(lacking) - 1} more rights" if len(lacking) > 1 else ""
+            more = f" and {len(lacking) - 1} more privileges" if len(lacking) > 1 else ""
             role = caller.fetch(_ROLE, "")
             raise AccessRefused(
                 f"The connection's role lacks {lacking[0]}{more} in the database {caller.login['dbname']!r}. Nothing "
