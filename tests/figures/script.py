@@ -47,6 +47,13 @@ class Hour:
         getattr(self.control, action)(*arguments)
         self.actions[action] += 1
 
+    def _pause(self, queue):
+        """On RabbitMQ, a worker learns of a pause a moment later, and then unsubscribes."""
+        self._act("pause", queue)
+        broker = self.shop.app.broker
+        if broker.capabilities.pushes_deliveries:
+            until(lambda: not broker.queues([queue], only=True)[0].consumers)
+
     def _wait(self, **runs):
         self.expected.update(runs)
         until(lambda: Counter(run["task"] for run in self.runs) >= self.expected)
@@ -92,7 +99,7 @@ class Hour:
         self._act("drop", self.letter.id)
         shop.resize.enqueue(shop.charge.prepare().output)  # stalls, and takes the dropped letter's place
         self._wait(charge=1)
-        self._act("pause", "default")
+        self._pause("default")
         shop.app.enqueue_many([shop.resize.prepare(each) for each in range(5)])
         self._act("purge", "default")
         shop.resize.enqueue(0).cancel()
@@ -107,7 +114,7 @@ class Hour:
     def _leave_a_backlog(self):
         shop = self.shop
         self._export("endless")
-        self._act("pause", "mail")
+        self._pause("mail")
         later = shop.resize.using(queue="mail", delay=86_400)
         shop.app.enqueue_many([shop.send.prepare() for _ in range(7)] + [later.prepare(0) for _ in range(50)])
         shop.resize.using(queue="mail", delay=0.2).enqueue(0)  # no worker makes it ready
