@@ -1,6 +1,5 @@
 """A worker whose connection is cut keeps its jobs for as long as it needs to log in again."""
 
-import time
 from contextlib import closing
 from urllib.parse import urlsplit
 
@@ -73,6 +72,10 @@ def test_a_worker_has_its_lock_again_after_the_first_round_trip(postgres_world, 
 
 @pytest.mark.usefixtures("slow_login")
 def test_a_worker_that_does_not_return_in_its_time_loses_its_job(postgres_world, let_judge, monkeypatch):
+    def check_half_an_hour_later(checker, check=recovery.Recovery.check):
+        checker._suspects = {suspect: end - HOUR / 2 for suspect, end in checker._suspects.items()}
+        return check(checker)
+
     with Proxy(postgres_world.node.port) as proxy:
         holder, delivery = hold(postgres_world, port=proxy.port)
         judge = postgres_world.open().consume(["a"], limit=1)
@@ -81,8 +84,7 @@ def test_a_worker_that_does_not_return_in_its_time_loses_its_job(postgres_world,
             until(lambda: advisory_locks(postgres_world) == 1)
             let_judge(postgres_world)
 
-            later = type("Clock", (), {"monotonic": lambda: time.monotonic() + HOUR / 2})
-            monkeypatch.setattr(recovery, "time", later)
+            monkeypatch.setattr(recovery.Recovery, "check", check_half_an_hour_later)
 
             assert [each.message.id for each in receive(judge, 1)] == [delivery.message.id]
 
