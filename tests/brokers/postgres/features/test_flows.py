@@ -1,5 +1,6 @@
 """What is special about flows on PostgreSQL: the application's transaction, concurrent writers, and their cost."""
 
+import time
 from contextlib import closing
 
 import psycopg
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 from dibs import Dibs, JobExists
 from dibs.brokers.flows.table import FlowTable
 from dibs.brokers.postgres import database, shared_session
+from dibs.brokers.postgres.consumer import lease
 from dibs.brokers.postgres.consumer.fast_path import PipeliningConsumer
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.sql.split_batch import split
@@ -181,6 +183,28 @@ def test_a_worker_whose_transaction_on_a_flow_outlasts_its_lease_may_complete_it
 
         assert ids(receive(judge, 1)) == [flow[-1].id]
         assert postgres_world.sql("SELECT beat > %s FROM dibs.dibs_sessions WHERE worker = 1", [began]) == [(True,)]
+
+
+@pytest.mark.parametrize("is_late", [False, True], ids=["in time", "with a heartbeat"])
+def test_an_outcome_waits_for_the_disk_only_if_it_creates_jobs(postgres_world, mill, monkeypatch, is_late):
+    if is_late:
+        monkeypatch.setattr(lease.Lease, "renew_if_late", lambda self: self.renew(time.monotonic()))
+    mill.broken.add(0)
+    mill.tree.enqueue(0), mill.number.enqueue(0), mill.flaky.enqueue(1)
+    postgres_world.sql("""
+        CREATE TABLE commits (task text, setting text);
+        CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN
+            INSERT INTO public.commits VALUES (NEW.task, current_setting('synchronous_commit')); RETURN NULL;
+        END $$;
+        CREATE CONSTRAINT TRIGGER at_commit AFTER INSERT ON dibs.dibs_calls INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION note()
+    """)
+
+    mill.app.drain()
+
+    # A pending job gets a new row when it is released, and so does a retry.
+    settings = set(postgres_world.sql("SELECT * FROM commits WHERE task NOT IN ('tree', 'total')"))
+    assert settings == {("number", "on"), ("alert", "on"), ("flaky", "off")}
 
 
 def test_another_clock_of_the_server_does_not_release_a_pending_job(new_clerk):

@@ -223,7 +223,7 @@ class PipeliningConsumer(SqlConsumer):
 
     @contextmanager
     def _settling_in_transaction(self, batch: SplitBatch) -> Iterator[Transaction]:
-        """The wake-ups travel with the commit. It is not synced, so it holds NOTIFY's lock only briefly."""
+        """Only a commit that creates jobs is synced. Any other takes the wake-ups, and frees NOTIFY's lock soon."""
         changing = Transaction(self._connection, self._jobs, self._prefix)
         notifies_apart, self._has_failed = self._has_failed, True
         with self._session.write():
@@ -234,6 +234,9 @@ class PipeliningConsumer(SqlConsumer):
             yield changing
             if has_flows:
                 self._session.lease.renew_if_late()
+            if changing.changes.inserted:
+                self._jobs.gate.make_durable(self._connection)  # after the heartbeat, which asks for the opposite
+                notifies_apart = True
             if not notifies_apart:
                 self._session.notify(changing.changes)
         self._has_failed = False
