@@ -11,6 +11,7 @@ from tests.sweeps.programs.steps import (
     End,
     Enqueue,
     KillWorker,
+    PauseTask,
     Purge,
     Replay,
     RetryNow,
@@ -32,6 +33,8 @@ def is_comparable(step, view, capabilities):  # noqa: C901, PLR0911, PLR0912 -- 
             return capabilities.counts_held  # otherwise it is refused, or the next owner forgets it
         case KillWorker() | StopWorker() | Deploy() if _is_stopping_in_a_pause(view):
             return capabilities.is_ledger_exact  # otherwise it is cancelled only when a worker receives it again
+        case PauseTask(task) if _jobs(task, view, "ready"):
+            return capabilities.counts_held  # otherwise such a job, if it has expired, dies before the pause ends
         case KillWorker() if any(_is_plain(job, view) for job in _jobs("pausable", view, "paused")):
             return capabilities.counts_held  # otherwise a kill between its copy and its acknowledgement doubles it
         case Deploy() if not has_keys(_options(CHANGING, view)) and _jobs(CHANGING, view, "ready", "delayed"):

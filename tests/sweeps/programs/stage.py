@@ -89,7 +89,8 @@ class Stage:
                 infos[job] = broker.ledger.job(job) or infos[job]
         for job in self.calls:
             facts = _describe(job, infos.get(job), endings.get(job), self.paused_tasks)
-            if "task" in facts and job not in self.fanned_out:  # no further run needs them there
+            # No further run needs them after a fan-out, and SQLite erases them with the headers of a private job.
+            if "task" in facts and job not in self.fanned_out and not _is_erased(infos[job]):
                 facts |= _fields(infos[job], "checkpoints snoozes snooze_reason")
             yield job, facts
         limits = broker.gate.report().limits
@@ -133,6 +134,10 @@ def _describe(job, info, ending, paused_tasks):
     if ending is not None:
         facts["ending"] = _fields(ending, "status result note")
     return facts
+
+
+def _is_erased(info):
+    return info.is_private and info.status in {"done", "cancelled"}
 
 
 def _fields(value, names):
