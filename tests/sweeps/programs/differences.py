@@ -92,9 +92,13 @@ def _allow_early_keys(view, calls):
 
 def _names_in_limits(task, view):
     options = _options(task, view)
-    limits = options.get("limit", ())
-    names = [f"limit {limit.name}" for limit in (limits if isinstance(limits, tuple) else [limits])]
+    names = [f"limit {limit.name}" for limit in _limits(options)]
     return [*names, f"unique {task}"] if "unique" in options else names
+
+
+def _limits(options):
+    limits = options.get("limit", ())
+    return limits if isinstance(limits, tuple) else [limits]
 
 
 @dataclass(eq=False)
@@ -114,7 +118,9 @@ def _is_contested(version, view):
     for task in {view[job]["task"] for job in view["worker"]}:
         options = tasks_of(version)[task]
         rivals = _jobs(task, view, "ready", "delayed")
-        if options != _options(task, view):
+        if options != _options(task, view) or any(
+            limit._terms.rate for limit in _limits(options)
+        ):  # a rerun pays again
             rivals += _jobs(task, view, "running")[1:]
         if rivals and has_keys(options) and not _is_ordered(task, version):
             return True
