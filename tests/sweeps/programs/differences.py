@@ -45,6 +45,8 @@ def is_comparable(step, view, capabilities):  # noqa: C901, PLR0911, PLR0912 -- 
             return not capabilities.pushes_deliveries  # as for any stopped worker
         case Enqueue(calls) if _debounces_beside_an_older_job(calls, view):
             return capabilities.counts_held  # otherwise the call is merged, even if that job was not debounced
+        case Enqueue(calls) if _merges_across_queues(calls, view):
+            return capabilities.is_ledger_exact  # otherwise the job shows its first queue until its run ends
         case CancelAll(task, "ready" | "delayed" as status) if any(
             _is_plain(job, view) for job in _jobs(task, view, status)
         ):
@@ -144,6 +146,15 @@ def _is_ordered(task, version):
 def _debounces_beside_an_older_job(calls, view):
     is_debounced = "debounced" in view["code"]["version"] and any(call.task == CHANGING for call in calls)
     return is_debounced and not view["code"]["older jobs"].isdisjoint(_jobs(CHANGING, view, "ready", "delayed"))
+
+
+def _merges_across_queues(calls, view):
+    return any(
+        view[job]["queue"] != call.using.get("queue", "default")
+        for call in calls
+        if "unique" in _options(call.task, view)
+        for job in _jobs(call.task, view, "ready", "delayed")
+    )
 
 
 def _is_stopping_in_a_pause(view):
