@@ -60,19 +60,23 @@ def test_a_long_transaction_takes_one_lock_and_notifies_once(postgres_world, lis
     assert heard_before_a_last_word(postgres_world, listener) == ["qa"]
 
 
-def test_a_notification_that_fails_does_not_cost_an_outcome(postgres_world):
+def test_notifications_that_fail_cost_no_outcome_and_delay_only_the_first(postgres_world):
     with closing(Dibs(postgres_world.url)) as app, closing(Shop(app)) as shop:
-        shop.start(unique := shop.unique.enqueue(1))
-        postgres_world.sql(
-            "CREATE OR REPLACE FUNCTION dibs.dibs_wake_waiters_1() RETURNS void LANGUAGE plpgsql "
-            "AS 'BEGIN RAISE program_limit_exceeded; END'"  # as when the server's queue of notifications is full
-        )
+        shop.start(*(jobs := [shop.unique.enqueue(key) for key in range(3)]))
+        postgres_world.sql("""
+            CREATE SEQUENCE public.tries;
+            GRANT USAGE ON SEQUENCE public.tries TO PUBLIC;
+            CREATE OR REPLACE FUNCTION dibs.dibs_wake_waiters_1() RETURNS void LANGUAGE plpgsql
+            AS $$ BEGIN PERFORM nextval('public.tries'); RAISE program_limit_exceeded; END $$
+        """)  # as when the server's queue of notifications is full
 
-        with suppress(BrokerError):  # the consumer keeps the outcome, and tries again
-            shop.end(unique)
+        for unique in jobs:
+            with suppress(BrokerError):  # the consumer keeps the outcome, and tries again
+                shop.end(unique)
+            until(lambda unique=unique: unique.status() != "running")
 
-        until(lambda: unique.status() != "running")
-        assert unique.status() == "done"
+        assert [unique.status() for unique in jobs] == ["done"] * len(jobs)
+    assert postgres_world.sql("SELECT last_value FROM public.tries") == [(len(jobs) + 1,)]
 
 
 def test_with_notify_off_nothing_notifies_and_polling_finds_the_job(postgres_world, listener):

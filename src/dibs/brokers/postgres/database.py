@@ -208,7 +208,8 @@ class Database:
                 f"{self.location} has the encoding {encoding}, which cannot store every text. Use a database that "
                 "was created with: createdb --encoding UTF8 --template template0"
             )
-        settings = {**_SETTINGS, **settings, "synchronous_commit": "on" if commit == "off" else commit}
+        connection.synchronous_commit = "on" if commit == "off" else commit
+        settings = {**_SETTINGS, **settings, "synchronous_commit": connection.synchronous_commit}
         settings["idle_in_transaction_session_timeout"] = f"{_FROZEN}s"
         settings |= {name: "0" for name, release in _NEWER_TIMEOUTS.items() if major >= release}
         calls = (f"set_config('{name}', {binding.literal(value)}, {{is_local}})" for name, value in settings.items())

@@ -185,8 +185,14 @@ def test_a_worker_whose_transaction_on_a_flow_outlasts_its_lease_may_complete_it
         assert postgres_world.sql("SELECT beat > %s FROM dibs.dibs_sessions WHERE worker = 1", [began]) == [(True,)]
 
 
-@pytest.mark.parametrize("is_late", [False, True], ids=["in time", "with a heartbeat"])
-def test_an_outcome_waits_for_the_disk_only_if_it_creates_jobs(postgres_world, mill, monkeypatch, is_late):
+@pytest.mark.parametrize(
+    ("is_late", "level"),
+    [(False, "on"), (True, "on"), (False, "local")],
+    ids=["in time", "with a heartbeat", "without the standby"],
+)
+def test_an_outcome_waits_for_the_disk_only_if_it_creates_jobs(postgres_world, request, monkeypatch, is_late, level):
+    postgres_world.sql(f"ALTER DATABASE {postgres_world.database} SET synchronous_commit = '{level}'")
+    mill = request.getfixturevalue("mill")
     if is_late:
         monkeypatch.setattr(lease.Lease, "renew_if_late", lambda self: self.renew(time.monotonic()))
     mill.broken.add(0)
@@ -204,7 +210,7 @@ def test_an_outcome_waits_for_the_disk_only_if_it_creates_jobs(postgres_world, m
 
     # A pending job gets a new row when it is released, and so does a retry.
     settings = set(postgres_world.sql("SELECT * FROM commits WHERE task NOT IN ('tree', 'total')"))
-    assert settings == {("number", "on"), ("alert", "on"), ("flaky", "off")}
+    assert settings == {("number", level), ("alert", level), ("flaky", "off")}
 
 
 def test_another_clock_of_the_server_does_not_release_a_pending_job(new_clerk):

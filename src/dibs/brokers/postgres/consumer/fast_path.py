@@ -10,6 +10,7 @@ The row locks of a claim and of such outcomes end with their round trip, so a fr
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
@@ -37,6 +38,9 @@ _POLL_LASTS = 0.1
 _FEW_QUEUES = 4
 # A recovery locks the worker's row and then all flows, so a settle must not lock its flows first.
 _KEEP_WORKER = "SELECT FROM dibs_workers WHERE id = ? FOR KEY SHARE"
+_COMMIT_AS = "SELECT set_config('synchronous_commit', ?, true)"
+#: Seconds after a failed transaction of outcomes in which wake-ups follow the commits. Longer than any retry's pause.
+_NOTIFIES_APART = 60.0
 
 
 class PipeliningClaimer(Claimer):
@@ -186,8 +190,8 @@ class PipeliningConsumer(SqlConsumer):
         self.settles_at_once = False
         #: How many jobs the claim after the next settle will ask for.
         self.next_room = 0
-        #: The last transaction of outcomes was not committed. The cause may be a wake-up, which is only a hint.
-        self._has_failed = False
+        #: The monotonic time when a transaction of outcomes last failed, maybe for a wake-up, which is only a hint.
+        self._failed_at = -math.inf
 
     @property
     def fewest_workers(self) -> int:
@@ -225,21 +229,24 @@ class PipeliningConsumer(SqlConsumer):
     def _settling_in_transaction(self, batch: SplitBatch) -> Iterator[Transaction]:
         """Only a commit that creates jobs is synced. Any other takes the wake-ups, and frees NOTIFY's lock soon."""
         changing = Transaction(self._connection, self._jobs, self._prefix)
-        notifies_apart, self._has_failed = self._has_failed, True
-        with self._session.write():
-            fan_outs = [outcome for _, outcome in batch.rest if isinstance(outcome, FannedOut)]
-            if has_flows := bool(fan_outs) or any(FLOW in each.message.headers for each, _ in batch.rest):
-                self._connection.execute(_KEEP_WORKER, (self._session.id,))
-                timeouts.extend(self._connection, sum(len(each.children) for each in fan_outs))
-            yield changing
-            if has_flows:
-                self._session.lease.renew_if_late()
-            if changing.changes.inserted:
-                self._jobs.gate.make_durable(self._connection)  # after the heartbeat, which asks for the opposite
-                notifies_apart = True
-            if not notifies_apart:
-                self._session.notify(changing.changes)
-        self._has_failed = False
+        notifies_apart = time.monotonic() < self._failed_at + _NOTIFIES_APART
+        try:
+            with self._session.write():
+                fan_outs = [outcome for _, outcome in batch.rest if isinstance(outcome, FannedOut)]
+                if has_flows := bool(fan_outs) or any(FLOW in each.message.headers for each, _ in batch.rest):
+                    self._connection.execute(_KEEP_WORKER, (self._session.id,))
+                    timeouts.extend(self._connection, sum(len(each.children) for each in fan_outs))
+                yield changing
+                if has_flows:
+                    self._session.lease.renew_if_late()
+                if changing.changes.inserted:  # after the heartbeat, which asks for the opposite
+                    self._connection.execute(_COMMIT_AS, (self._connection.synchronous_commit,))
+                    notifies_apart = True
+                if not notifies_apart:
+                    self._session.notify(changing.changes)
+        except Exception:
+            self._failed_at = time.monotonic()
+            raise
         if notifies_apart:
             self._session.notify(changing.changes)
 
