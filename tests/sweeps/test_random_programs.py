@@ -153,6 +153,14 @@ KNOWN = {
         End("unique"),
         End("joint"),
     ],
+    "a flow's job keeps its age beside an expired one": [
+        Enqueue([Call("parent")]),
+        Pause("default"),
+        Enqueue([Call("a", "single"), Call("next", inputs={"a": "after"})]),
+        Enqueue([Call("b", "single")]),
+        End("parent", "fan out", [Call("child", using={"expires": AT_ONCE})]),
+        Resume("default"),
+    ],
     "checkpoints outlast each end of a run, but not a merged call": [
         Enqueue([Call("a"), Call("b", "unique"), Call("c", "skipping"), Call("d", "ordered", inputs={"a": "after"})]),
         Save("a"),

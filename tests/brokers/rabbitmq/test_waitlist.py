@@ -85,6 +85,16 @@ def start(line, count, lanes=("x",)):
     return tenants
 
 
+@pytest.mark.parametrize("other", [f"x{LANE}flows", "y"], ids=["lane", "queue"])
+def test_an_expired_job_does_not_hide_a_better_one(other):
+    line = Waitlist(always_open)
+    line.add(WaitEntry(token="urgent", queue=other, keys=Keys(), priority=9, place=0))
+    line.add(WaitEntry(token="normal", queue="x", keys=Keys(), priority=4, place=1))
+    line.add(WaitEntry(token="expired", queue=other, keys=Keys(), priority=0, place=2, expires=-1))
+
+    assert start(line, 3, ("x", other)) == "eun"
+
+
 def test_blocked_and_cancelled_jobs_neither_cost_nor_save_turns():
     line = Waitlist(always_open)
     line.hold(Keys(limit="api"))

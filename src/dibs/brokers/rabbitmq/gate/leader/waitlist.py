@@ -144,6 +144,9 @@ class Waitlist:
         heads = [(lane, entry) for lane in lanes if (entry := self.peek(lane, now)) is not None]
         if len(heads) < 2:
             return heads[0][1] if heads else None
+        for _, entry in heads:
+            if entry.is_expired(now):  # it hides the best entry of its lane
+                return entry
         heads.sort(key=lambda head: (-head[1].priority, self.rotation.turn_of(head[1], head[0]), head[1].place))
         firsts = {queue_of(lane): entry for lane, entry in reversed(heads)}
         return min(firsts.values(), key=lambda head: (-head.priority, head.place))
