@@ -44,7 +44,7 @@ def test_it_offers_the_best_entry_that_may_start(seed, monkeypatch):
     choice, line, entries, held, numbers = random.Random(seed).choice, Waitlist(always_open), {}, [], {}
 
     for now in range(5000):
-        match choice(["add", "start", "free"] * 4 + ["remove", "set"]):
+        match choice(["add", "start", "free"] * 4 + ["remove", "set", "both"]):
             case "add":
                 entry = make_entry(choice, now)
                 entries[entry.token] = entry
@@ -55,6 +55,9 @@ def test_it_offers_the_best_entry_that_may_start(seed, monkeypatch):
                 line.remove(entries.pop(choice(list(entries))).token)
             case "set":
                 line.set_limits(Limits(numbers := {"api": choice([1, 2, 4])}, {}, {}))
+            case "both":
+                if (best := line.peek_any("xy", now)) is None or not best.is_expired(now):
+                    assert best == search([e for e in entries.values() if not e.is_expired(now)], held, numbers, now)
             case _:
                 queue = choice("xy")
                 waiting = [each for each in entries.values() if queue in (each.queue, *each.keys.queues)]
@@ -86,13 +89,14 @@ def start(line, count, lanes=("x",)):
 
 
 @pytest.mark.parametrize("other", [f"x{LANE}flows", "y"], ids=["lane", "queue"])
-def test_an_expired_job_does_not_hide_a_better_one(other):
+def test_an_expired_job_neither_hides_nor_delays_a_better_one(other):
     line = Waitlist(always_open)
-    line.add(WaitEntry(token="urgent", queue=other, keys=Keys(), priority=9, place=0))
-    line.add(WaitEntry(token="normal", queue="x", keys=Keys(), priority=4, place=1))
-    line.add(WaitEntry(token="expired", queue=other, keys=Keys(), priority=0, place=2, expires=-1))
+    line.add(WaitEntry(token="stale", queue=other, keys=Keys(), priority=9, place=0, expires=-1))
+    line.add(WaitEntry(token="urgent", queue=other, keys=Keys(), priority=9, place=1))
+    line.add(WaitEntry(token="normal", queue="x", keys=Keys(), priority=4, place=2))
+    line.add(WaitEntry(token="expired", queue=other, keys=Keys(), priority=0, place=3, expires=-2))
 
-    assert start(line, 3, ("x", other)) == "eun"
+    assert start(line, 4, ("x", other)) == "unes"
 
 
 def test_blocked_and_cancelled_jobs_neither_cost_nor_save_turns():

@@ -113,43 +113,20 @@ class Waitlist:
         """Return an expired entry, or else the best one that may start. To start it, call `hold` and `remove`."""
         if now != self._now:
             self.set_clock(now)
-        expiring, delayed = self._expiring[queue], self._delayed[queue]
+        expiring = self._expiring[queue]
         if expiring and (entry := first_of(expiring, self._entries)) is not None and entry.is_expired(now):
             return entry
-        if not delayed and queue not in self._candidates:  # most lanes of flows are never used
-            return None
-        candidates = self._wait_queue_in(self._candidates, queue)
-        while delayed and first_of(delayed, self._entries) is not None and delayed[0][0] <= now:
-            candidates.push(heapq.heappop(delayed)[2])
-        while (entry := candidates.first()) is not None:
-            keys = self._joint.sort_keys(queue, entry) if entry.keys.more else list(entry.keys.all_keys)
-            if not self.orders.may_start(entry.token):
-                self._joint.leave(queue, candidates.pop(entry), entry)
-                self._behind.add(entry.token)
-            elif entry.task in self.stopped and queue in self._stopped_in.get(entry.task, (queue,)):
-                self._joint.leave(queue, candidates.pop(entry), entry)
-                self.stopped[entry.task].add(entry.token)
-            elif (full := next((key for key in keys if not self._has_room(key, entry.keys)), None)) is None:
-                return entry
-            else:
-                serial = candidates.pop(entry)
-                if not (entry.keys.more and self._joint.enter(queue, serial, entry, full)):
-                    self._wait_queue_in(self._wait_queues.setdefault(full, {}), queue).push(serial)
-                keys.remove(full)
-            self.reconsider(*keys)
-        return None
+        return self._first_candidate(queue, now)
 
     def peek_any(self, lanes: Iterable[str], now: int) -> WaitEntry | None:
-        """Return the best entry of several lanes. Turns count within a queue, and age between queues."""
+        """Return the best entry of several lanes. An expired one that loses does not hold back its lane."""
         heads = [(lane, entry) for lane in lanes if (entry := self.peek(lane, now)) is not None]
         if len(heads) < 2:
             return heads[0][1] if heads else None
-        for _, entry in heads:
-            if entry.is_expired(now):  # it hides the best entry of its lane
-                return entry
-        heads.sort(key=lambda head: (-head[1].priority, self.rotation.turn_of(head[1], head[0]), head[1].place))
-        firsts = {queue_of(lane): entry for lane, entry in reversed(heads)}
-        return min(firsts.values(), key=lambda head: (-head.priority, head.place))
+        best = self._best_of(heads)
+        if best.is_expired(now) or not any(entry.is_expired(now) for _, entry in heads):
+            return best
+        return self._best_of([(lane, entry) for lane, _ in heads if (entry := self._first_candidate(lane, now))])
 
     def next_time(self, queue: str) -> int | None:
         """Return when the next entry of this queue becomes due or expires, or when any key opens."""
@@ -227,6 +204,40 @@ class Waitlist:
         """Check every wait queue again, and set the timers again."""
         self._timers, self._times = {}, []
         self.reconsider(*self._wait_queues)
+
+    def _first_candidate(self, queue: str, now: int) -> WaitEntry | None:
+        """Return the best entry that may start."""
+        delayed = self._delayed[queue]
+        if not delayed and queue not in self._candidates:  # most lanes of flows are never used
+            return None
+        candidates = self._wait_queue_in(self._candidates, queue)
+        while delayed and first_of(delayed, self._entries) is not None and delayed[0][0] <= now:
+            candidates.push(heapq.heappop(delayed)[2])
+        while (entry := candidates.first()) is not None:
+            keys = self._joint.sort_keys(queue, entry) if entry.keys.more else list(entry.keys.all_keys)
+            if entry.is_expired(now):  # `peek` still finds it
+                self._joint.leave(queue, candidates.pop(entry), entry)
+            elif not self.orders.may_start(entry.token):
+                self._joint.leave(queue, candidates.pop(entry), entry)
+                self._behind.add(entry.token)
+            elif entry.task in self.stopped and queue in self._stopped_in.get(entry.task, (queue,)):
+                self._joint.leave(queue, candidates.pop(entry), entry)
+                self.stopped[entry.task].add(entry.token)
+            elif (full := next((key for key in keys if not self._has_room(key, entry.keys)), None)) is None:
+                return entry
+            else:
+                serial = candidates.pop(entry)
+                if not (entry.keys.more and self._joint.enter(queue, serial, entry, full)):
+                    self._wait_queue_in(self._wait_queues.setdefault(full, {}), queue).push(serial)
+                keys.remove(full)
+            self.reconsider(*keys)
+        return None
+
+    def _best_of(self, heads: list[tuple[str, WaitEntry]]) -> WaitEntry:
+        """Compare entries of different lanes. Turns count within a queue, and age between queues."""
+        heads.sort(key=lambda head: (-head[1].priority, self.rotation.turn_of(head[1], head[0]), head[1].place))
+        firsts = {queue_of(lane): entry for lane, entry in reversed(heads)}
+        return min(firsts.values(), key=lambda head: (-head.priority, head.place))
 
     def _has_room(self, key: str, keys: Keys) -> bool:
         """Tell whether one of a job's keys lets it start. If only time is missing, set the key's timer."""
