@@ -161,6 +161,12 @@ KNOWN = {
         End("parent", "fan out", [Call("child", using={"expires": AT_ONCE})]),
         Resume("default"),
     ],
+    "a job in a paused queue is cancelled after its tag has become known": [
+        Pause("other"),
+        Enqueue([Call("a"), Call("b", "tagged", key="a", inputs={"a": "output"}, using={"queue": "other"})]),
+        End("a"),
+        Cancel("b"),
+    ],
     "checkpoints outlast each end of a run, but not a merged call": [
         Enqueue([Call("a"), Call("b", "unique"), Call("c", "skipping"), Call("d", "ordered", inputs={"a": "after"})]),
         Save("a"),

@@ -3,6 +3,7 @@
 from collections import Counter
 from copy import deepcopy
 from dataclasses import dataclass
+from unittest.mock import ANY
 
 from tests.sweeps.programs.steps import (
     Cancel,
@@ -75,6 +76,7 @@ def allow(view, step, calls, capabilities):
         for queue in view.keys() & {f"queue {name}" for name in QUEUES}:
             view[queue] |= {"running": None, "delayed": None}
         _allow_early_keys(view, calls)
+        _allow_early_tags(view, calls)
     return view
 
 
@@ -90,6 +92,13 @@ def _allow_early_keys(view, calls):
     for name, jobs in names.items():
         counts = view["limits"].setdefault(name, dict.fromkeys(OF_LIMITS.split(), 0))
         counts |= {field: _Between(counts[field], counts[field] + jobs) for field in ("waiting", "keys")}
+
+
+def _allow_early_tags(view, calls):
+    """Let a job show a tag from an output, which SQLite learns only when a worker receives the job."""
+    for job, call in calls.items():
+        if isinstance(call.key, str) and view[job].get("status") in {"ready", "cancelled", "dead"}:
+            view[job]["tags"] = _OneOf([view[job]["tags"], {"key": ANY} | view[job]["tags"]])
 
 
 def _names_in_limits(task, view):
@@ -113,6 +122,17 @@ class _Between:
 
     def __eq__(self, count):
         return self.least <= count <= self.most
+
+
+@dataclass(eq=False)
+class _OneOf:
+    """Equal to each of its values."""
+
+    values: list
+    __hash__ = None
+
+    def __eq__(self, value):
+        return value in self.values
 
 
 def _is_contested(version, view):
