@@ -8,7 +8,7 @@ from tests.compat.versions import APP, Version
 from tests.conftest import make_world
 
 
-@pytest.fixture(params=["0.1.0", "0.2.0", "0.3.0", "0.4.0", NEWEST])
+@pytest.fixture(params=["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", NEWEST])
 def release(request):
     """Each released version in turn."""
     return request.param

@@ -11,6 +11,7 @@ BROKERS = {
     "847c5f5d": _ALL,
     "0.4.0": _ALL,
     "0.5.0": _ALL,
+    "0.6.0": _ALL,
 }
 NEWEST = list(BROKERS)[-1]
 PYTHONS = {release: str(ROOT / f".releases/dibs-{release}/bin/python") for release in BROKERS}

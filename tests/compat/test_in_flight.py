@@ -22,7 +22,7 @@ def versions(url, folder, release):
     return [Version(name, folder, variables, release, PROGRAM) for name in ("old", "new")]
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", NEWEST])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0", NEWEST])
 @pytest.mark.parametrize("order", [1, -1], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_waiting_jobs_wait_through_a_deployment_and_then_run_once(shared_world, tmp_path, release, order):
@@ -52,7 +52,7 @@ def test_waiting_jobs_wait_through_a_deployment_and_then_run_once(shared_world, 
     assert first.step("results", "fanned", "stalled") == [2, 1]
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "847c5f5d", "0.4.0", NEWEST])
+@pytest.mark.parametrize("release", ["0.3.0", "847c5f5d", "0.4.0", "0.5.0", NEWEST])
 def test_the_owner_upgrades_the_schema_under_busy_workers_of_another_role(postgres_world, tmp_path, release):
     def install(version):
         psql = [programs() / "psql", "-qX", "-v", "ON_ERROR_STOP=1", postgres_world.url]

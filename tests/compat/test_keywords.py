@@ -34,7 +34,7 @@ elif __name__ == "__main__":
 """
 
 
-@pytest.mark.parametrize("release", ["0.4.0", NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", NEWEST])
 @pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_the_other_version_runs_a_call_with_keywords(shared_world, tmp_path, release, first, second):

@@ -24,7 +24,7 @@ def is_stored(world, job):
     return any(peek(stage, queue) for queue in find_queues(stage, world._node))
 
 
-@pytest.mark.parametrize("release", ["0.4.0", NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", NEWEST])
 @pytest.mark.parametrize(("first", "second"), [("old", "new"), ("new", "old")], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_the_other_version_continues_at_a_checkpoint_and_buries_a_started_job(
@@ -49,7 +49,7 @@ def test_the_other_version_continues_at_a_checkpoint_and_buries_a_started_job(
             until(lambda: once.status() == "done")
 
 
-@pytest.mark.parametrize("release", ["0.4.0", NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", NEWEST])
 @pytest.mark.parametrize("shared_world", ["rabbitmq"], indirect=True)
 def test_a_new_worker_saves_in_the_queue_of_an_old_one_and_an_old_one_continues_from_there(
     shared_world, tmp_path, release

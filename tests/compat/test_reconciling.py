@@ -101,7 +101,7 @@ def test_old_jobs_leave_a_removed_rate_and_the_old_version_reads_the_overrules(s
     assert "resume-limit" in old.dibs("audit")
 
 
-@pytest.mark.parametrize("release", ["0.4.0", NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", NEWEST])
 @pytest.mark.parametrize("order", [1, -1], ids=["upgrade", "rollback"])
 @pytest.mark.parametrize("shared_world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
 def test_waiting_jobs_follow_the_newest_worker_of_either_version(shared_world, tmp_path, release, order):

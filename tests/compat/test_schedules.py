@@ -65,7 +65,7 @@ def test_an_old_worker_keeps_the_tick_of_a_rule_that_it_cannot_read_for_a_new_on
         assert sum(count for job, count in fleet.runs().items() if job.startswith("monthly@")) == 1
 
 
-@pytest.mark.parametrize("release", [NEWEST])
+@pytest.mark.parametrize("release", ["0.5.0", NEWEST])
 def test_a_pickled_rule_passes_through_an_old_program(release):
     rule = Cron("0 9 1 * mon-fri", zone="Europe/Berlin")
     program = "import pickle, sys; pickle.dump(pickle.load(sys.stdin.buffer), sys.stdout.buffer)"

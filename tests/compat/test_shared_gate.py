@@ -37,7 +37,7 @@ def produce():
 
 @pytest.mark.parametrize(
     ("release", "shared_world"),
-    [(release, broker) for release in ("0.2.0", "0.4.0", NEWEST) for broker in BROKERS[release]],
+    [(release, broker) for release in ("0.2.0", "0.4.0", "0.5.0", NEWEST) for broker in BROKERS[release]],
     indirect=["shared_world"],
 )
 @pytest.mark.parametrize("order", [("old", "new"), ("new", "old")], ids="-".join)

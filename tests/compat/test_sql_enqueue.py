@@ -24,7 +24,7 @@ app.task(name="ordered", limit=Limit("pages", ordered=True).by("page"), fair="pa
 """
 
 
-@pytest.mark.parametrize("release", ["0.4.0", NEWEST])
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0", NEWEST])
 def test_an_old_worker_runs_and_merges_jobs_from_sql(postgres_world, tmp_path, monkeypatch, release):
     world, names = postgres_world, {}
     (tmp_path / "shop.py").write_text(APP)
