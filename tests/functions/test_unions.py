@@ -1,12 +1,14 @@
 """A value that pydantic restores as another member of its union is reported, with advice that works."""
 
+import datetime as dt
+import enum
 import uuid
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import pytest
-from pydantic import BaseModel, BeforeValidator, EmailStr, Field, create_model
+from pydantic import UUID4, BaseModel, BeforeValidator, EmailStr, Field, RootModel, create_model
 
 from dibs import BadArguments, BadTask, Checkpoint, Dibs, Ended, ResultNotKept, Secret
 from tests.support.secret_keys import OLD
@@ -47,6 +49,38 @@ class Letter:
     extra: Any
 
 
+class User(BaseModel, extra="allow"):
+    name: Any
+    _visits: int = 0
+
+
+class Buyer(User):
+    orders: list[int] = []
+
+
+class Shouter(User):
+    name: Annotated[str, BeforeValidator(str.upper)]
+
+
+class LongPage(Page[T], Generic[T]):
+    size: int = 100
+
+
+@dataclass
+class Visit:
+    user: Buyer | User
+
+
+def after_a_visit(user):
+    user._visits = 1
+    return user
+
+
+Account = create_model("Account", user=(Buyer | User, ...))
+Report = create_model("Report", row_count=(int, Field(alias="rowCount")), detail=(Any, None))
+Level = enum.IntEnum("Level", "LOW")
+USER, REPORT, DAY = User(name="a", city="b"), Report(rowCount=1), dt.date(2020, 1, 1)
+BUYER, AS_DICT = Buyer(name="a", city="b"), {"rowCount": 1, "detail": None}
 ByText, ById = create_model("ByText", id=(str, ...)), create_model("ById", id=(uuid.UUID, ...))
 PAID, ADVICE = Paid(order=4711), "its own Literal field"
 SWAPS = [
@@ -95,6 +129,56 @@ def test_an_argument_gets_a_warning_and_each_result_an_error(app, caplog, hint, 
         assert job.info().result
     assert caplog.text.count("result will arrive changed") == 1
     assert "4711" not in caplog.text.partition("job=")[0]
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "expected"),
+    [
+        (Buyer | User, USER, BUYER),
+        (list[Buyer | User], (USER,) * 20, [BUYER] * 20),
+        (dict[str, list[Buyer] | list[User]], {"a": [USER]}, {"a": [BUYER]}),
+        (Visit, Visit(USER), Visit(BUYER)),
+        (Account | None, Account(user=USER), Account(user=BUYER)),
+        (LongPage[int] | Page[int], Page[int](items=[1]), LongPage[int](items=[1])),
+        (dict | Report, REPORT, AS_DICT),
+        (dict | Report, Report(rowCount=1, detail=[PAID]), AS_DICT | {"detail": [{"order": 4711}]}),
+        (list[int] | RootModel[list[int]], RootModel[list[int]]([1]), [1]),
+    ],
+)
+def test_a_result_that_has_lost_nothing_is_returned_and_logged(app, caplog, hint, value, expected):
+    call = giving(app, hint, value).prepare()
+
+    assert finish(app, taking(app, hint).enqueue(call.output)) == repr(expected)
+    assert app.job(call.id).result(0) == expected
+    assert "result will arrive changed" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (Shouter | User, USER),
+        (Buyer | User, User(name=DAY)),
+        (Buyer | User, User(name="a", since=DAY)),
+        (Buyer | User, after_a_visit(User(name="a"))),
+        (tuple[Buyer | User, Declined | Paid], (USER, PAID)),
+        (Account, Account(user=User(name=DAY))),
+        (dict | Report, Report(rowCount=1, detail=DAY)),
+        (list[dict | Report], [*[REPORT] * 20, Report(rowCount=1, detail=DAY)]),
+    ],
+)
+def test_a_subclass_or_a_dict_that_has_lost_something_is_an_error(app, hint, value):
+    with pytest.raises(ResultNotKept, match=ADVICE):
+        finish(app, giving(app, hint, value).enqueue())
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [(UUID4 | str, str(uuid.UUID(int=1, version=4))), (Page[Level | int], Page[Level | int](items=[Level.LOW]))],
+)
+def test_a_text_or_number_that_becomes_another_member_is_only_logged(app, caplog, hint, value):
+    finish(app, taking(app, hint).enqueue(value))
+
+    assert ADVICE in caplog.text
 
 
 def test_every_broker_tells_the_caller_of_a_wrong_class(shared_world):

@@ -1,7 +1,7 @@
 """Checks the values with pydantic's types that no enqueue has compared: results, and the inputs of a flow's job.
 
 A result is stored even if it changes, because other readers may get it right. If a part becomes another member of
-its union, the job's note tells the caller. No text shows a value or the key of a dict.
+its union and loses something, the job's note tells the caller. No text shows a value or the key of a dict.
 """
 
 from __future__ import annotations

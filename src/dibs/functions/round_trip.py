@@ -71,15 +71,22 @@ class ChangeReporter:
         changes = _Comparison(self._with_pydantic.get(name)).run(sent, received, self._shapes[name])
         return self._describe(name, changes) if changes else None
 
+    def is_minor(self, name: str, sent: Any, received: Any) -> bool:
+        """Tell whether the only changes are texts and numbers that become another member of their union."""
+        comparison = _Comparison(self._with_pydantic.get(name))
+        changes = comparison.run(sent, received, self._shapes[name])
+        return len(changes) == sum(isinstance(value, str | int | float) for value, _ in comparison.swaps.values())
+
     def describe_result(self, name: str, sent: Any, received: Any) -> tuple[str | None, str | None]:
-        """Return the text of `describe_new`, and each time that of a part that becomes another member of a union."""
-        changes = _Comparison(self._with_pydantic.get(name)).run(sent, received, self._shapes[name])
-        swaps = (
-            f"at {format_path(name, path, hides_keys=self._hides_keys)}, {change}. {way_out}"
-            for path, change, way_out in changes
-            if way_out == _TAG
-        )
-        return (self._describe(name, changes), next(swaps, None)) if changes else (None, None)
+        """Return the text of `describe_new`, and each time that of a harmful swap between members of a union."""
+        comparison = _Comparison(self._with_pydantic.get(name))
+        text = self._describe(name, comparison.run(sent, received, self._shapes[name]))
+        swap = comparison.find_harmful_swap()
+        if comparison.swaps and swap is None:  # a sample shows each change of a class, but not each loss
+            comparison = _Comparison(self._with_pydantic.get(name), is_sampled=False)
+            comparison.run(sent, received, self._shapes[name])
+            swap = comparison.find_harmful_swap()
+        return text, swap and f"at {format_path(name, swap[0], hides_keys=self._hides_keys)}, {swap[1]}. {_TAG}"
 
     def _describe(self, name: str, changes: list[tuple[Path, str, str]]) -> str | None:
         sentences, advice = [], dict[str, None]()
@@ -110,10 +117,13 @@ def is_json_value(root: Any) -> bool:
 class _Comparison:
     """Walks a value and its decoded copy side by side."""
 
-    def __init__(self, hint: Any) -> None:
+    def __init__(self, hint: Any, *, is_sampled: bool = True) -> None:
         #: The annotation if pydantic restores a part of it, or else None.
         self._hint = hint
+        self._is_sampled = is_sampled
         self.changes: list[tuple[Path, str, str]] = []
+        #: The values that become another member of their union, with their copies, by the index of the change.
+        self.swaps: dict[int, tuple[Any, Any]] = {}
         self._pending: list[tuple[Path, Any, Any, _Shape]] = []
         self._seen: set[tuple[int, int]] = set()  # a private attribute may lead back to its parent
 
@@ -125,6 +135,13 @@ class _Comparison:
             with suppress(Exception):  # a class of the user's may raise anything, and the call itself is valid
                 self._compare(*part)
         return self.changes
+
+    def find_harmful_swap(self) -> tuple[Path, str] | None:
+        """Return the first part that becomes another member of its union, and does not arrive intact."""
+        for index, (path, change, way_out) in enumerate(self.changes):
+            if way_out == _TAG and not (index in self.swaps and _is_intact(*self.swaps[index])):
+                return path, change
+        return None
 
     def _classes_at(self, path: Path) -> set[Any]:
         try:
@@ -138,6 +155,7 @@ class _Comparison:
         is_member = kind in allowed or type(received) not in kind.__mro__
         if len(allowed) > 1 and is_member and not allowed.isdisjoint(kind.__mro__):
             way_out = _TAG
+            self.swaps[len(self.changes)] = sent, received
         elif Any in allowed and kind in (tuple, set, frozenset, deque):
             way_out = _ANNOTATE
         else:
@@ -193,7 +211,7 @@ class _Comparison:
         else:
             items = list(sent)
             is_uniform = not isinstance(shape, shapes.TupleType | shapes.NamedTupleType)
-            for index in pick_samples(items, received) if is_uniform else range(len(items)):
+            for index in pick_samples(items, received) if is_uniform and self._is_sampled else range(len(items)):
                 self._add(path, ("index", index), items[index], received[index], _inner(shape, index))
 
     def _report_item(self, path: Path, item: Any) -> bool:
@@ -228,7 +246,8 @@ class _Comparison:
                 self.changes.append((path, "the order of the keys will change", _CONVERT))
                 pairs = [(key, received[key]) for key in sent]
             items = list(sent.items())
-            for index in pick_samples(items, pairs) if len(items) > MOST_COLUMNS else range(len(pairs)):
+            is_sampled = self._is_sampled and len(items) > MOST_COLUMNS
+            for index in pick_samples(items, pairs) if is_sampled else range(len(pairs)):
                 (key, item), (arriving_key, arriving) = items[index], pairs[index]
                 if type(key) is not type(arriving_key):
                     self._compare_key(path, key, arriving_key, keys)
@@ -262,6 +281,47 @@ class _Comparison:
                 self._add(path, step, value, getattr(received, name), fields.get(name, other))
 
 
+def _is_intact(sent: Any, received: Any) -> bool:
+    """Tell whether a copy has all the data of a value. An object may have become one of a subclass, or a dict."""
+    pending, seen = [(sent, received)], set[tuple[int, int]]()
+    with suppress(Exception):  # a part is missing, or a class of the user's has raised
+        for value, copy in pending:
+            if (id(value), id(copy)) in seen:  # a private attribute may lead back to its parent
+                continue
+            seen.add((id(value), id(copy)))
+            if (names := _field_names(type(value))) is not None:
+                if _field_names(type(copy)) is not None and not isinstance(copy, _origin_of(type(value))):
+                    return False
+                pending += _pair_fields(value, copy, names)
+            elif isinstance(value, dict) and isinstance(copy, dict):
+                pending += ((item, copy[key]) for key, item in value.items())
+            elif isinstance(value, list | tuple) and isinstance(copy, type(value)):
+                pending += zip(value, copy, strict=True)
+            elif _is_lost(value, copy) or not (_has_equality(type(value)) or isinstance(copy, type(value))):
+                return False
+        return True
+    return False
+
+
+def _pair_fields(record: Any, copy: Any, fields: tuple[str, ...]) -> list[tuple[Any, Any]]:
+    """Return each value of an object with its copy. It raises an error if a copy is missing."""
+    kind: Any = type(record)
+    values = {name: getattr(record, name) for name in (*fields, *_attributes(record, fields))}
+    extras = getattr(record, "__pydantic_extra__", None) or {}
+    if isinstance(copy, _origin_of(kind)):
+        pairs = [(value, getattr(copy, name)) for name, value in values.items()]
+        return pairs + [(value, copy.__pydantic_extra__[name]) for name, value in extras.items()]
+    if getattr(kind, "__pydantic_root_model__", False):
+        copy = {"root": copy}
+    aliases = {name: field.serialization_alias for name, field in getattr(kind, "model_fields", {}).items()}
+    return [(value, copy[name if name in copy else aliases[name]]) for name, value in (values | extras).items()]
+
+
+def _origin_of(kind: Any) -> Any:
+    """Return `Page` for pydantic's `Page[int]`, and any other class itself."""
+    return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
+
+
 @functools.lru_cache(256)
 def _excluded_fields(kind: Any) -> frozenset[str]:
     return frozenset(name for name, field in getattr(kind, "model_fields", {}).items() if field.exclude)
@@ -282,7 +342,7 @@ def _is_changed_model(sent: Any, received: Any) -> bool:
 def _type_change(sent: Any, received: Any, shape: _Shape, role: str = "value") -> tuple[str, str] | None:
     """Describe how a value's type changes, if that matters, with the way out."""
     kind, arriving = type(sent), type(received)
-    is_origin = getattr(arriving, "__pydantic_generic_metadata__", {}).get("origin") is kind  # `Page` for `Page[int]`
+    is_origin = arriving is not kind and _origin_of(arriving) is kind
     if ((builtin := from_numpy(sent)) is not sent and type(builtin) is arriving) or is_lazy_text(sent) or is_origin:
         return None
     if shape is _IN_MODEL and sent == received:

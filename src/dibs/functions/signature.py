@@ -336,7 +336,8 @@ class Signature:
 
     def _warn_of_change(self, name: str, sent: Any, arriving: Any, *, may_warn: bool = True) -> None:
         if text := self._changes.describe_new(name, sent, arriving):
-            (notices.warn if may_warn else notices.log)(f"Parameter {name!r} of task {self._name}: {text}")
+            warns = may_warn and not self._changes.is_minor(name, sent, arriving)
+            (notices.warn if warns else notices.log)(f"Parameter {name!r} of task {self._name}: {text}")
 
     def _check_result_annotation(self) -> None:
         """Warn before the first job if its result could not be read afterwards."""
@@ -427,6 +428,15 @@ class Signature:
         if not kwargs:
             return args, kwargs
         return args + [kwargs.pop(name) for name in self.moved_keywords(args, kwargs)], kwargs
+
+    def lacks_parameter(self, message: Message) -> bool:
+        """Tell whether a readable job has an argument for which the function has no parameter."""
+        raw = read_runnable(as_written(message.body, message.headers))
+        try:
+            self._names_in(raw.args, raw.kwargs)
+        except BadArguments:
+            return True
+        return False
 
     def moved_keywords(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Sequence[str]:
         """Return the keywords of a valid call that its body and the function get by position."""
