@@ -3,8 +3,9 @@
 from contextlib import closing
 
 import pytest
+from msgspec.structs import replace
 
-from dibs import Dead, Limit, Released, Retry
+from dibs import Dead, Limit, Released, Retry, RetryIn
 from dibs.brokers.rates import as_unstarted
 from dibs.model.message import now_ms
 from tests.conformance.asking import drain_until
@@ -44,6 +45,25 @@ def test_a_job_that_is_released_before_its_run_keeps_its_start(shop):
     shop.start(first)
     shop.end(first, Released())  # an interrupted run has used its start
     shop.has("web", waiting=2)
+    assert shop.starts_nothing()
+
+
+@pytest.mark.parametrize("limit", [HOURLY, (Limit("pool", running=9), HOURLY)], ids=["one", "joint"])
+def test_a_job_that_its_worker_cannot_call_uses_no_start(shop, limit):
+    call = shop.task("call", limit=limit)
+    *refused, unknown, crashing, _ = shop.app.enqueue_many(call.prepare(key) for key in range(6))
+
+    def pass_on(job, **changes):
+        message = shop.start(job).message
+        shop.end(job, RetryIn(HOUR, replace(message, unknown_since=now_ms(), **changes)))
+
+    for job, reason in zip(refused, ("bad-arguments", "unreadable", "unknown-task"), strict=True):
+        shop.start(job)
+        shop.end(job, Dead(reason, "no call"))
+    pass_on(unknown)
+    pass_on(crashing, is_suspect=True)  # it has run, although its outcome has no run
+
+    shop.has("web", waiting=1, delayed=2)
     assert shop.starts_nothing()
 
 

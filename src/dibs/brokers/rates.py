@@ -32,6 +32,8 @@ _LOSS = 0.022
 _MAX_LATENESS = 50_000
 #: In µs. With shorter intervals, an unused start costs less than the lock that giving it back needs.
 _WORTH_RETURNING = 1_000_000
+#: The reasons for which a job dies before its task is called.
+_UNCALLABLE = ("bad-arguments", "unreadable", "unknown-task")
 
 
 class RateState(msgspec.Struct, frozen=True, gc=False):
@@ -112,6 +114,17 @@ def as_unstarted(delivery: Delivery) -> Delivery:
     # A worker can fetch a whole burst ahead.
     is_slow = any(interval_us(each.own_terms, max(each.cost, each.burst)) > _WORTH_RETURNING for each in limits)
     return replace(delivery, is_unstarted=True) if is_slow else delivery
+
+
+def uses_no_start(delivery: Delivery, outcome: Outcome) -> bool:
+    """Tell whether a job gives its start back: it is released unstarted, or its worker cannot call its task."""
+    match outcome:
+        case Dead(run=None):
+            return outcome.reason in _UNCALLABLE
+        case RetryIn(run=None, message=again):  # a job that becomes a suspect has run, and keeps `unknown_since`
+            return again.unknown_since is not None and not again.is_suspect
+        case _:
+            return delivery.is_unstarted
 
 
 def after_return(state: RateState, terms: Terms, granted: int, cost: int = 1) -> RateState:

@@ -95,7 +95,7 @@ class Report(_Fields, frozen=True, tag="report"):
     holds: dict[str, Hold] = {}
     #: The tokens that ended, repeated until a report with them is confirmed.
     ended: list[str] = []
-    #: The tokens that it releases before their runs, as when it had no room for them.
+    #: The tokens that it releases or ends before their runs, as when it had no room for them.
     declined: list[str] = []
     #: The tokens that it has held since an earlier connection.
     lost: list[str] = []

@@ -38,7 +38,7 @@ UNUSED_TIMERS = f"""dibs_timers WHERE of_queue IN (
 
 
 class UnusedStart(NamedTuple):
-    """The start of a job that was released before its run."""
+    """The start of a job that has not run. See `rates.uses_no_start`."""
 
     key: str
     terms: Terms

@@ -302,6 +302,8 @@ class Participant:
                 gated = self._receipts[_token(receipt)]
                 if gated.on_acknowledged is not None:
                     self._worker_state.after_end(_token(gated), gated.on_acknowledged)
+                if gated.is_unstarted:
+                    self._worker_state.return_start(_token(gated))
                 keeps_place = gated.is_retried and gated.position > 0
                 self._worker_state.end(self._forget(receipt), keeps_place=keeps_place, keeps_keys=gated.keeps_keys)
         if unrecorded:

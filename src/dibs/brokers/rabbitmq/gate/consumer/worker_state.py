@@ -68,6 +68,11 @@ class WorkerState:
         """Record that a job has not used its start for these keys, because their limits are outdated."""
         self._outdated.update(keys)
 
+    def return_start(self, token: str) -> None:
+        """Give back the start of a job that ends in the same report. That of a lost job may be another worker's."""
+        if token not in self._lost:
+            self._declined.append(token)
+
     def after_end(self, token: str, function: Callable[[], None]) -> None:
         """Call a function when a report with this job's end is confirmed, unless the job is lost before that."""
         if token not in self._lost:

@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage, Replacement,
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.consumer.start_marks import HeldStartMarks
 from dibs.brokers.rabbitmq.queues.topology import Names
-from dibs.brokers.rates import as_unstarted
+from dibs.brokers.rates import as_unstarted, uses_no_start
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
 from dibs.ledger.job_info import Note
@@ -162,7 +162,7 @@ class RabbitConsumer:
             if is_lost and not isinstance(outcome, Released) and outcome.run is not None:
                 lost_runs.append((delivery, Note(interrupted=outcome.run)))
             hold, message, interruption = delivery.receipt, delivery.message, None
-            if delivery.is_unstarted and hold.is_gated:
+            if hold.is_gated and uses_no_start(delivery, outcome):
                 hold.is_unstarted = True
             if self._marks.asked or STARTED in message.headers:
                 message = self._marks.settle(hold, message, outcome, is_lost=is_lost)

@@ -147,7 +147,7 @@ class GatedReceipt(HeldMessage):
         self.position = position
         #: Whether its outcome is a retry. The other two are `rates.dropped_keys` and `pause_of` of the outcome.
         self.is_retried, self.dropped_keys, self.pause = False, list[str](), 0
-        #: See `Delivery.is_unstarted`.
+        #: See `rates.uses_no_start`.
         self.is_unstarted = False
         #: Its outcome is a fan-out that covers its children.
         self.keeps_keys = False
