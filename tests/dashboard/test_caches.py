@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dibs import BrokerUnavailable
+from dibs import BrokerBusy, BrokerUnavailable
 from dibs.brokers.contract import QueueInfo
 from dibs.dashboard import caches
 from dibs.dashboard.caches import CountCache, DepthSamples, FirstRead, TaskNames
@@ -36,6 +36,20 @@ def test_a_count_is_reused_and_then_repeated_by_its_caller(clock, takes, later):
     assert (counts.get(), counts.get()) == (1, 1)
     clock.now += later
     assert counts.get() == 2
+
+
+def test_a_caller_that_finds_a_count_running_is_told_its_whole_duration(clock, monkeypatch):
+    monkeypatch.setattr(caches, "_TIMEOUT", 0)
+
+    def count():
+        clock.now += 20
+        return counts.get()
+
+    counts = CountCache(count, "{:g} seconds".format)
+    clock.now = 100
+
+    with pytest.raises(BrokerBusy, match=r"^20 seconds"):
+        counts.get()
 
 
 def test_the_last_depth_of_each_minute_joins_the_recorded_minutes():

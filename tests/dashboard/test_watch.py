@@ -281,3 +281,30 @@ def test_a_later_stream_causes_no_rendering_and_gets_none_from_before_its_page(m
     watched(looks, story)
 
     assert (looks.count, watches[0].is_idle) == (1, True)
+
+
+@pytest.mark.parametrize(("silence", "told"), [(0.05, b"has not answered"), (600.0, b"live_a")])
+def test_a_stream_outlasts_its_rendering_because_the_next_one_may_reach_another_replica(monkeypatch, silence, told):
+    monkeypatch.setattr(module, "_SILENCE", silence)
+    looks, answer, events = Looks(), threading.Event(), []
+
+    def hang(view):
+        answer.wait(120)
+        return looks(view)
+
+    async def story(watch):
+        watch.stream_lifetime = 0.01
+        try:
+            async for event in module.stream(watch, VIEW):
+                events.append(event)
+                if event == encode(None) and told == b"live_a":  # the lifetime is over
+                    answer.set()
+        finally:
+            answer.set()
+
+    for _ in range(2):  # after a stall, a stream may end before its rendering begins
+        answer.clear()
+        watched(hang, story)
+
+    assert told in b"".join(events)
+    assert events[-1] == b"event: poll\ndata: 0\n\n"

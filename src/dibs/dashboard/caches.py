@@ -51,10 +51,12 @@ class CountCache(Generic[T]):
         self._fresh_until = 0.0
         self._took = 0.0
         self._is_counting = False
+        #: The start of the newest count, by `time.monotonic`.
+        self._began = time.monotonic()
 
     def get(self) -> T:
         """Return a recent count. Raises the count's error, or `BrokerBusy` if another thread's takes too long."""
-        with _holding(self._lock, self._why_late):
+        with _holding(self._lock, lambda _: self._why_late(time.monotonic() - self._began)):
             last = next(iter(self._last), None)
             late = time.monotonic() - self._fresh_until
             if last is not None and (late < 0 or (self._is_counting and late < _STALE)):
@@ -79,6 +81,7 @@ class CountCache(Generic[T]):
 
     def _refresh(self) -> T:
         began, last = time.monotonic(), self._last
+        self._began = began
         counted = self._count()
         last[:] = [counted]
         ended = time.monotonic()

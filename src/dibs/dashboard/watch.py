@@ -78,13 +78,15 @@ class Broadcaster:
     def __init__(
         self, render: Callable[[PageView], dict[str, str]], why_late: Callable[[float], str], threads: Executor
     ) -> None:
-        #: Seconds after which a stream ends, and its page opens the next one.
+        #: Seconds after which a stream ends, and its page opens the next one. A rendering adds at most `_SILENCE`.
         self.stream_lifetime = math.inf
         self._render_view = render
         self._why_late = why_late
         self._threads = threads
         self._screens: dict[PageView, _Screen] = {}
         self._poller: asyncio.Task[None] | None = None
+        #: The poller's last rendering, and its start by the loop's clock.
+        self._rendering: tuple[asyncio.Future[Any], float] | None = None
         self._closing = asyncio.Event()
 
     @property
@@ -119,6 +121,10 @@ class Broadcaster:
                     yield news
                 elif not await self._wait(changed, min(_HEARTBEAT, end - loop.time())):
                     yield None
+            if not self._closing.is_set():
+                await self._finish_rendering(screen)
+                if screen.version > version:
+                    yield screen.since(version)
         finally:
             screen.viewers -= 1
             if loop.time() < end:
@@ -137,13 +143,21 @@ class Broadcaster:
             update = PageUpdate(gone=self._why_late(_SILENCE))
         return encode(update) + b"event: poll\ndata: 2000\n\n"
 
+    async def _finish_rendering(self, screen: _Screen) -> None:
+        """Wait until the rendering ends or is late. The next stream may reach a process that starts from zero."""
+        if self._rendering is not None:
+            (asked, began), now = self._rendering, asyncio.get_running_loop().time
+            done, _ = await asyncio.wait([asked], timeout=began + _SILENCE - now())
+            if not done and screen.gone is None:
+                screen.take({}, self._why_late(now() - began))
+
     def _release(self, view: PageView) -> None:
         self._screens[view].holders -= 1
         if not self._screens[view].holders:
             del self._screens[view]
         if not self._screens and self._poller is not None:
             self._poller.cancel()
-            self._poller = None
+            self._poller = self._rendering = None
 
     async def _wait(self, changed: asyncio.Event, seconds: float) -> bool:
         """Wait for a change. Return False if none comes in time."""
@@ -167,6 +181,7 @@ class Broadcaster:
             is_gone = False
             for view, screen in tuple(self._screens.items()):
                 asked = wrap_future(self._threads.submit(self._ask, view))
+                self._rendering = asked, loop.time()
                 try:
                     while not (await asyncio.wait([asked], timeout=_SILENCE))[0]:
                         screen.take({}, self._why_late(loop.time() - began))
