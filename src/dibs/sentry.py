@@ -27,7 +27,7 @@ from dibs.text.commands import install_command
 
 try:
     import sentry_sdk
-    from sentry_sdk.scope import global_event_processors, use_isolation_scope
+    from sentry_sdk.scope import global_event_processors, use_isolation_scope, use_scope
 except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(
         f"The Sentry SDK is not installed. Install it: {install_command('sentry')}", name=missing.name
@@ -37,8 +37,8 @@ if TYPE_CHECKING:
     from sentry_sdk.types import Event, Hint
 
 _TASK = "dibs.sentry.report"
-#: The scope of the current run. Whether a failure is final is decided after the scope has ended.
-_SCOPE: ContextVar[sentry_sdk.Scope] = ContextVar("dibs-sentry-scope")
+#: The run's isolation scope and current scope. Whether a failure is final is decided after they have ended.
+_SCOPES: ContextVar[tuple[sentry_sdk.Scope, sentry_sdk.Scope]] = ContextVar("dibs-sentry-scopes")
 #: An exception's attribute for the run that has sent it. The SDK's deduplication differs by version and context.
 _CAPTURED = "_dibs_captured"
 #: The parts of an event that hold no values of a job.
@@ -97,18 +97,18 @@ def _check() -> str | None:
 def _drop_django_line(event: Event, hint: Hint) -> Event | None:
     """Drop the event for Django's log line about a failed task, which is reported here with its job."""
     record, job = hint.get("log_record"), RUNNING.get(None)
-    if record is None or job is None or record.name != "django.tasks" or _SCOPE.get(None) is None:
+    if record is None or job is None or record.name != "django.tasks" or _SCOPES.get(None) is None:
         return event
     # After a death without an exception, an `on_dead` job sends Django's signal.
     return None if job.id in (record.args or ()) or ON_DEAD in message_of(job).headers else event
 
 
 def _isolate(job: CurrentJob) -> closing[ExitStack]:
-    """Give the run its own breadcrumbs, and tag the events that the task captures itself."""
+    """Give the run its own trace and breadcrumbs, and tag the events that the task captures itself."""
     stack = ExitStack()
     scope = stack.enter_context(_scope_for(job, job.attempt))
     scope.add_event_processor(partial(_note_exception, job, is_private=_is_private()))  # threads inherit the scope
-    _SCOPE.set(scope)
+    _SCOPES.set((scope, sentry_sdk.Scope.get_current_scope()))
     return closing(stack)  # `contextmanager` must not see the exception: it fails on a frozen one
 
 
@@ -141,11 +141,21 @@ def _is_continuation(error: BaseException) -> bool:
 def _scope_for(job: CurrentJob | DeadJob, attempt: int) -> Iterator[sentry_sdk.Scope]:
     tags: Mapping[str, object] = {} if _is_private() else job.tags
     with sentry_sdk.isolation_scope() as scope:
+        _start_trace(scope)
         scope.clear_breadcrumbs()
         scope.set_transaction_name(job.task or job.queue)
         for name, value in {**tags, **_tags(job, attempt)}.items():
             scope.set_tag(name, str(value))
         yield scope
+
+
+def _start_trace(isolation: sentry_sdk.Scope) -> None:
+    """Replace the trace that the forked scopes have inherited. An open span, as around `drain`, still wins."""
+    isolation.set_new_propagation_context()
+    current = sentry_sdk.Scope.get_current_scope()
+    # Not always: in version 2, a trace on this scope would hide the one that a task passes to `continue_trace`.
+    if current.get_traceparent() != isolation.get_traceparent():
+        current.set_new_propagation_context()
 
 
 def _report_exception(job: CurrentJob, error: BaseException) -> None:
@@ -159,13 +169,14 @@ def _report_exception(job: CurrentJob, error: BaseException) -> None:
 
 
 def _capture_exception(job: CurrentJob, error: BaseException) -> None:
-    if _is_private() or _SCOPE.get(None) is None:  # a time limit can end a run before its scope begins
+    if _is_private() or _SCOPES.get(None) is None:  # a time limit can end a run before its scope begins
         with _scope_for(job, job.attempt):
             sentry_sdk.capture_event(_event(job, job.attempt, type(error).__qualname__, ""))
     else:
         # With this mark, version 3 drops the event if another job has raised the same object.
         vars(error).pop("_handled_by_sentry", None)
-        with use_isolation_scope(_SCOPE.get()):
+        isolation, current = _SCOPES.get()
+        with use_isolation_scope(isolation), use_scope(current):
             sentry_sdk.capture_exception(error)
 
 

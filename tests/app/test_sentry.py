@@ -1,6 +1,7 @@
 """The events of an instrumented app, as the real SDK gives them to its transport."""
 
 import json
+from contextlib import nullcontext
 from dataclasses import dataclass
 
 import pytest
@@ -60,6 +61,42 @@ def test_only_the_final_failure_is_an_event(app, events, function):
     }
     assert (error["type"], error["stacktrace"]["frames"][-1]["function"]) == ("ValueError", "charge")
     assert [each["message"] for each in event["breadcrumbs"]["values"]] == ["7"]
+
+
+def traces_of(events):
+    return [event["contexts"]["trace"]["trace_id"] for event in events]
+
+
+@pytest.mark.parametrize("function", [charge, acharge])
+@pytest.mark.parametrize("holder", [sentry_sdk.Scope.get_isolation_scope, sentry_sdk.Scope.get_current_scope])
+def test_each_run_has_its_own_trace_and_the_caller_keeps_its_trace(app, events, function, holder):
+    app.around(lambda job: nullcontext(sentry_sdk.capture_message("started")))
+    task = app.task(name="charge", retries=0)(function)
+    for order in "78":
+        task.enqueue(order)
+
+    with sentry_sdk.isolation_scope():
+        holder().set_new_propagation_context()
+        sentry_sdk.capture_message("before")
+        app.drain()
+        sentry_sdk.capture_message("after")
+
+    traces = traces_of(events)
+    assert [traces.index(each) for each in traces] == [0, 1, 1, 3, 3, 0]
+
+
+def test_a_task_can_continue_the_trace_of_its_caller(app, events):
+    @app.task(name="charge", retries=0)
+    def continue_and_charge(parent):
+        sentry_sdk.continue_trace({"sentry-trace": parent})
+        sentry_sdk.capture_message("started")
+        charge("7")
+
+    continue_and_charge.enqueue(f"{'a' * 32}-{'b' * 16}")
+
+    app.drain()
+
+    assert traces_of(events) == ["a" * 32] * 2
 
 
 def test_a_frozen_exception_keeps_its_class(app, events):
