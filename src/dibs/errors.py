@@ -40,7 +40,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 
 from dibs.model.message import Delivery
-from dibs.model.tracebacks import cause_class, error_class, outer_gist, raised_in
+from dibs.model.tracebacks import cause_class, error_class, member_gists, outer_gist, raised_in
 
 
 class DibsError(Exception):
@@ -120,6 +120,8 @@ class JobFailed(ResultError):
         name, message = raised_in(error)
         own = ": ".join(filter(None, (name, message.strip())))
         said = (outer_gist(error) if cause_class(error) else own).strip()
+        if members := member_gists(error):
+            said += f", from {members}"
         super().__init__(f"{text}: {said}" if said else f"{text}.", id=id)
         #: The exception's type, without its module; "" if nothing was raised.
         self.type_name = name

@@ -30,6 +30,7 @@ from dibs import (
     ResultError,
     ResultNotKept,
     ResultPending,
+    Retry,
     UnknownJob,
     current_job,
 )
@@ -254,6 +255,32 @@ def test_a_failure_comes_back_with_its_type_message_and_traceback(app: Dibs) -> 
     assert (failed.type_name, failed.message) == ("ValueError", "first line\nsecond: line")
     assert failed.traceback.startswith("Traceback (most recent call last):")
     assert "in work" in failed.traceback
+
+
+@pytest.mark.parametrize("is_retry", [False, True])
+def test_the_failure_of_a_group_names_its_members(memory, is_retry):
+    def work():
+        try:
+            raise ExceptionGroup("outer", [KeyError(1), ExceptionGroup("inner", [OSError("refused")])])
+        except ExceptionGroup as error:
+            if is_retry:
+                raise Retry from error
+            raise
+
+    with pytest.raises(JobFailed, match=r": ExceptionGroup: .*, from KeyError: 1; OSError: refused$") as caught:
+        ended(memory, work, retries=0).result()
+    assert (caught.value.type_name, caught.value.message) == ("ExceptionGroup", "outer (2 sub-exceptions)")
+
+
+def test_a_group_of_any_depth_is_an_ordinary_failure(memory):
+    def work():
+        error = ValueError()
+        for _ in range(2000):
+            error = ExceptionGroup("deep", [error])
+        raise error
+
+    with pytest.raises(JobFailed, match=r"\(failed\): ExceptionGroup: deep"):
+        ended(memory, work, retries=0).result()
 
 
 def test_a_buried_job_has_failed(app: Dibs) -> None:

@@ -232,19 +232,20 @@ def split_options(given: Mapping[str, Any]) -> tuple[Options, Policy]:
     return Options(**{name: value for name, value in given.items() if name not in policy}), Policy(**policy)
 
 
-def _parts(error: BaseException) -> Iterator[BaseException]:
-    """Yield an exception and, for a group, all exceptions in it."""
-    yield error
-    if isinstance(error, BaseExceptionGroup):
-        for one in error.exceptions:
-            yield from _parts(one)
+def _parts(error: BaseException, without: ErrorKinds | type[Snooze] = ()) -> Iterator[BaseException]:
+    """Yield an exception and, for a group, all exceptions in it. Skip these kinds, with their members."""
+    pending = [error]
+    while pending:  # a group may be deeper than Python's stack
+        part = pending.pop()
+        if not isinstance(part, without):
+            yield part
+            if isinstance(part, BaseExceptionGroup):
+                pending += reversed(part.exceptions)
 
 
 def _is_all(error: BaseException, kinds: ErrorKinds | type[Snooze]) -> bool:
     """Tell whether an error is of these kinds, or a group of nothing else."""
-    if isinstance(error, kinds):
-        return True
-    return isinstance(error, BaseExceptionGroup) and all(_is_all(one, kinds) for one in error.exceptions)
+    return all(isinstance(part, BaseExceptionGroup) for part in _parts(error, without=kinds))
 
 
 def _moment(name: str, value: float | dt.timedelta | dt.datetime | None, now: int) -> int | None:

@@ -102,9 +102,7 @@ def gist(text: str) -> str:
     said = outer_gist(text)
     for part in reversed(_CHAIN.split(text)):
         raised = _read(_NAMED_CAUSE.sub("", part))
-        lines = [mask(gist(member).partition("\n")[0]) for member in _members(part).values()]
-        # Lists cut a line at its end, so the members come first, and a long one last.
-        if members := "; ".join(sorted(lines, key=len)):
+        if members := _list_members(part):  # lists cut a line at its end, so the members come first
             return f"{members}, in {said}" if str(raised) in said else f"{said}, from {members}"
         if raised.name in {"", "CancelledError"}:  # each timeout of asyncio has this cause
             break
@@ -113,6 +111,17 @@ def gist(text: str) -> str:
             if raised.message:
                 break
     return said
+
+
+def member_gists(text: str) -> str:
+    """Return the gists of the error's members if it is a group; else ""."""
+    name, parts = _error(text).name, reversed(_CHAIN.split(_with_group_header(text)))
+    return next((_list_members(part) for part in parts if _read(_NAMED_CAUSE.sub("", part)).name == name), "")
+
+
+def _list_members(part: str) -> str:
+    lines = [mask(gist(member).partition("\n")[0]) for member in _members(part).values()]
+    return "; ".join(sorted(lines, key=len))
 
 
 def outer_gist(text: str) -> str:
