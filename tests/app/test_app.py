@@ -9,6 +9,7 @@ import sys
 import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -162,7 +163,7 @@ def test_without_any_url_a_producer_creates_the_file_with_one_warning(here, monk
         assert [task.enqueue().status() for _ in range(2)] == ["ready"] * 2
         app.close()
 
-    (warning,) = caplog.messages
+    (warning,) = (each for each in caplog.messages if value is None or "set but empty" not in each)
     assert f"Created the database {here}/dibs.db" in warning
     assert warning.endswith(f"dibs worker {os.path.relpath(__file__)}:jobs")
     assert (here / "dibs.db").stat().st_mode & 0o777 == 0o600
@@ -190,6 +191,16 @@ def test_blanks_around_the_url_in_the_environment_are_removed(here, monkeypatch,
     monkeypatch.setenv("DIBS_URL", form.format("sqlite:///queue.db"))
 
     assert Dibs().broker.location == str(here / "queue.db")
+
+
+@pytest.mark.parametrize(("variable", "url", "warnings"), [("", None, 1), (" ", None, 1), ("", "memory://", 0)])
+def test_an_empty_variable_is_logged_if_it_matters(here, monkeypatch, caplog, variable, url, warnings):
+    monkeypatch.setenv("DIBS_URL", variable)
+
+    with closing(Dibs(url)) as app:
+        app.task(work).enqueue()
+
+    assert caplog.text.count(f"DIBS_URL is set but empty, so the broker is sqlite:///{here}/dibs.db") == warnings
 
 
 def test_the_default_url_stays_the_same_after_first_use(here, monkeypatch):

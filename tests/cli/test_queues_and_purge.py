@@ -41,9 +41,10 @@ def test_a_command_that_only_reads_creates_no_database(shell: Shell, command: st
 @pytest.mark.parametrize("command", ["queues", "status", "workers", "jobs", "job x", "dead list"])
 def test_a_missing_default_file_suggests_naming_the_app(shell, command):
     advice = "If your app uses another broker, pass --app or --url."
+    del shell.env["DIBS_URL"]
 
-    assert advice in shell.refused(*command.split(), DIBS_URL="", code=1)
-    assert advice not in shell.refused(*command.split(), "--app", "tasks:app", DIBS_URL="", code=1)
+    assert advice in shell.refused(*command.split(), code=1)
+    assert advice not in shell.refused(*command.split(), "--app", "tasks:app", code=1)
 
 
 def test_queues_says_when_there_are_none(shell: Shell) -> None:

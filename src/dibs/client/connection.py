@@ -21,6 +21,8 @@ from dibs.text.escaping import trimmed
 
 #: In seconds. SQLite counts its timeout in 31 bits of milliseconds.
 _LONGEST_TIMEOUT = 24 * 86400.0
+#: Docker Compose passes a variable that is not defined as an empty one.
+EMPTY_VARIABLE = "DIBS_URL is set but empty, so the broker is {}. Set it to a URL, or remove it."
 #: Returns the address for a URL and its parts.
 Locator = Callable[[str, Address], Address]
 
@@ -169,10 +171,18 @@ class LazyBroker:
         if self._broker is not None:
             self._broker.close()
 
+    def describe_empty_variable(self) -> str | None:
+        """Return a warning if the default file is used although `DIBS_URL` is set."""
+        if self._named_url() or "DIBS_URL" not in os.environ:
+            return None
+        return EMPTY_VARIABLE.format(self.url)
+
     def _named_url(self) -> str:
         return self._given_url or trimmed(os.environ.get("DIBS_URL", ""))
 
     def _connect(self) -> Broker:
+        if warning := self.describe_empty_variable():
+            notices.log(warning)
         is_named = bool(self._named_url())
         self._used_url = self.url
         self._used_address = self._address or read(self._used_url)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import os
 import sys
 import traceback
@@ -17,8 +18,10 @@ from django.utils.module_loading import import_string
 
 from dibs import BadOption, Dibs, TaskOptions, UsageError
 from dibs.brokers.url import advise_conversion, relative_to, scheme_of
+from dibs.client.connection import EMPTY_VARIABLE
 from dibs.django.databases import url_of
 from dibs.model.names import is_family
+from dibs.text import notices
 from dibs.text.spelling import did_you_mean
 
 #: False before Django 6.
@@ -26,6 +29,9 @@ HAS_TASKS = find_spec("django.tasks") is not None
 #: Whether the package `django-tasks` is the only reader of `TASKS` besides dibs.
 HAS_BACKPORT = not HAS_TASKS and find_spec("django_tasks") is not None
 MEMORY = "memory://"
+
+#: The settings are read many times.
+_log_once = functools.cache(notices.log)
 
 _APP_OPTIONS = {
     "namespace": str,
@@ -129,9 +135,12 @@ def _read_options(options: object) -> dict[str, Any]:
 
 
 def _own_url(given: str | None) -> str:
-    url = (given or "").strip() or os.environ.get("DIBS_URL", "").strip() or "sqlite:///dibs.db"
+    named = (given or "").strip() or os.environ.get("DIBS_URL", "").strip()
     folder = Path(getattr(settings, "BASE_DIR", None) or project_directory()).absolute()
-    return relative_to(url, bytes(folder))
+    url = relative_to(named or "sqlite:///dibs.db", bytes(folder))
+    if not named and "DIBS_URL" in os.environ:
+        _log_once(EMPTY_VARIABLE.format(url))
+    return url
 
 
 def _shared_url(options: Mapping[str, Any]) -> str:

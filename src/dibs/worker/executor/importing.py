@@ -46,6 +46,8 @@ def import_app(setup: Setup, link: SupervisorLink) -> Dibs:
     for other in find_other_apps(app):
         if not other.is_intended:
             warn("this worker runs only one app. %s %s", other.describe(), other.fix)
+    if not url and (warning := state_of(app).connection.describe_empty_variable()):
+        warn("%s", warning)
     url = url or absolute_url(app)
     app.use(url, may_create=True)
     with suppress(BadURL):  # an app with a URL of its own does not read the variable
