@@ -40,3 +40,16 @@ def test_a_rabbitmq_behind_a_wrapper_on_the_path_is_used_unless_it_is_too_old(on
     (tmp_path / f"rabbitmq/plugins/rabbit-{version}").mkdir(parents=True)
 
     assert (rabbit_releases.find().programs == scripts) == is_used
+
+
+@pytest.mark.parametrize("releases", [postgres_releases, rabbit_releases])
+@pytest.mark.parametrize("name", ["locked", "x" * 300], ids=["locked", "an error for root too"])
+def test_a_folder_on_the_path_that_cannot_be_read_is_skipped(on_path, monkeypatch, releases, name):
+    expected = releases.find()
+    on_path.with_name("locked").mkdir(mode=0)
+    monkeypatch.setenv("PATH", f"{on_path.with_name(name)}/tools/bin:{os.environ['PATH']}")
+
+    try:
+        assert releases.find() == expected
+    finally:
+        on_path.with_name("locked").rmdir()

@@ -64,7 +64,9 @@ def find() -> Release:
     """Return the release for this run, which may not be installed yet."""
     if chosen := os.environ.get("DIBS_TEST_RABBITMQ"):
         return _installed(f"rabbitmq-{chosen}")
-    candidates = (Release(Path(folder)) for folder in (*os.get_exec_path(), _PACKAGE))
+    # Unlike `Path.glob` and `Path.resolve`, `which` raises nothing for a folder that cannot be read.
+    folders = (folder for folder in (*os.get_exec_path(), _PACKAGE) if shutil.which("rabbitmq-server", path=folder))
+    candidates = (Release(Path(folder)) for folder in folders)
     return next((each for each in candidates if each.is_usable), _installed(FALLBACK))
 
 
