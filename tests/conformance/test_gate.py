@@ -510,3 +510,13 @@ def test_without_a_ledger_limits_work_and_unique_is_refused(world):
             unique.enqueue(1)
         with pytest.raises(BadOption, match="ledger=off"):
             app.drain()
+
+
+@pytest.mark.parametrize("task", ["plain", "limited"])
+def test_the_on_dead_jobs_of_a_death_are_delivered(shop, task):
+    dying, alerts = getattr(shop, task).enqueue(7), (message("default"), message("default"))
+    shop.start(dying)
+
+    shop.end(dying, Dead("failed", "boom", follow_ups=alerts))
+
+    shop.start(*alerts)

@@ -15,6 +15,8 @@ from dibs import (
     UsageError,
     current_job,
 )
+from dibs.current import message_of
+from dibs.model.checkpoints import count_saves
 from dibs.testing import Sandbox
 
 DRAINS = {
@@ -50,6 +52,21 @@ def test_a_save_interrupts_nothing_by_default(sandbox, count, starts):
     assert not sandbox.interrupts
     assert sandbox.drain() == [Done(b"1")]
     assert starts == [0]
+
+
+def test_the_count_of_saves_continues_in_each_run(sandbox, app):
+    counts = []
+
+    @app.task(name="step")
+    def step(*, last: Checkpoint[int] = Checkpoint(0)):
+        counts.append(count_saves(message_of(current_job()).headers))
+        last.save(min(last.value + 1, 3))
+
+    sandbox.interrupts = True
+    step.enqueue()
+    sandbox.drain()
+
+    assert counts == [0, 1, 2, 3]  # RabbitMQ takes the state with the higher count for the newer one
 
 
 @pytest.mark.parametrize("drain", DRAINS)

@@ -198,3 +198,14 @@ def test_a_purge_and_a_move_leave_a_job_that_is_being_claimed(postgres_world, ne
 
     assert ([row.id for row in moving], purged) == ([sent[1].id], 1)
     assert states(postgres_world) == dict.fromkeys(ids(sent[:2]), 2)
+
+
+def test_a_job_that_is_retried_by_hand_is_due_by_the_clock_of_the_server(new_clerk):
+    clerk = new_clerk()
+    clerk.clock.skew = -HOUR * 1000
+    clerk.send(delayed := messages(due=now_ms() + 9 * HOUR * 1000))
+
+    with clerk.changing() as changing:
+        changing.retry(ids(delayed))
+
+    assert ids(clerk.claim()) == ids(delayed)
