@@ -330,3 +330,17 @@ async def test_a_cancelled_call_gives_up_on_what_is_stuck(adrain, app, monkeypat
     await asyncio.to_thread(until, lambda: not is_draining())
 
     assert (job.status(), asyncio.all_tasks()) == ("done", tasks)
+
+
+async def test_async_with_opens_a_sandbox_and_checks_its_failures(app):
+    @app.task(name="divide", retries=0)
+    async def divide(number: int) -> float:
+        return 1 / number
+
+    with pytest.raises(AssertionError, match="ZeroDivisionError"):
+        async with Sandbox(failures="raise") as sandbox:
+            await divide.aenqueue(0)
+            await sandbox.adrain()
+
+    with pytest.raises(UsageError, match="not open"):
+        sandbox.enqueued()

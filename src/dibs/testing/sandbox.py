@@ -34,9 +34,9 @@ _LISTED = 20
 class Sandbox:
     """A context manager that gives each app of this process its own empty in-memory broker.
 
-    It covers all threads, and apps that are created inside it. `app.worker()` starts nothing, and `app.use()` takes
-    effect only afterwards. Sandboxes can be nested. Jobs do not see the context variables of the test. If no key
-    for secrets is set, it has a temporary one.
+    Use it in `with` or `async with`. It covers all threads, and apps that are created inside it. `app.worker()`
+    starts nothing, and `app.use()` takes effect only afterwards. Sandboxes can be nested. Jobs do not see the context
+    variables of the test. If no key for secrets is set, it has a temporary one.
 
     Args:
         eager: the initial value of `eager`.
@@ -80,6 +80,12 @@ class Sandbox:
             raise AssertionError("\n".join(reports))
         for job in jobs:
             logging.getLogger("dibs.job").warning("job failed job=%s task=%s\n%s", job.id, job.task, job.error)
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    async def __aexit__(self, *raised: object) -> None:
+        self.__exit__(*raised)
 
     @property
     def failures(self) -> Failures:
