@@ -259,7 +259,7 @@ def test_an_alarm_does_not_keep_a_worker_from_its_end(
         worker.signal(signal.SIGTERM)
         until(lambda: "stopping" in worker.log)
         for _ in range(signals - 1):
-            worker.signal(signal.SIGTERM)
+            worker.signal(signal.SIGINT)
         assert worker.wait() == 0
         assert time.monotonic() - began < 25.0  # less than the worker's handover timeout
     assert "their jobs run again" in worker.log

@@ -102,9 +102,11 @@ def test_a_second_signal_hands_back_at_once(stage: Stage) -> None:
 
     worker.signal(signal.SIGTERM)
     until(lambda: "stopping" in worker.log)
+    time.sleep(1)  # an earlier SIGTERM is the same request
     worker.signal(signal.SIGTERM)
 
     assert worker.wait() == 0
+    assert "cause=a second signal" in worker.log
     assert "requeued unfinished" in worker.log
 
 

@@ -3,6 +3,7 @@
 import os
 import re
 import signal
+import time
 
 import pytest
 
@@ -74,12 +75,14 @@ def test_the_worker_of_call_command_finishes_its_job_and_ends_with_its_parent(pr
     assert "the command went on" not in project.log
 
 
-def test_a_second_signal_to_the_parent_ends_the_grace_period(project, busy):
+@pytest.mark.parametrize(("second", "after"), [(signal.SIGTERM, 1), (signal.SIGINT, 0)])
+def test_a_second_signal_to_the_parent_ends_the_grace_period(project, busy, second, after):
     command, worker = busy
     command.terminate()
     project.wait_for("stopping")
 
-    command.terminate()
+    time.sleep(after)
+    command.send_signal(second)
 
     assert command.wait(TIMEOUT) == -signal.SIGTERM
     assert not is_running(worker)

@@ -22,7 +22,8 @@ Run a worker: one supervisor process, and executor processes that run the jobs.
 On SIGTERM or Ctrl-C, the worker takes no new jobs and gives running jobs
 --grace seconds to finish. It then kills and requeues the rest, which costs them
 no attempt. Neither their finally blocks nor their executor's on_stop hooks run.
-A second signal kills them at once.
+A second signal kills them at once, but a SIGTERM within a second of the first
+signal is the same request.
 
 The exit code is 2 if the app cannot be imported, has no tasks or lacks a queue
 that an option names, or if the last executor cannot be replaced. With --reload,

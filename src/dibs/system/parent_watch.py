@@ -33,7 +33,7 @@ def run_tethered(
 
         def pass_on(number: int, _: object) -> None:
             received.append(number)
-            request = _stop_request() if len(received) == 1 else signal.SIGTERM
+            request = _stop_request() if len(received) == 1 else number
             if sys.platform != "win32":  # there, only the console sends signals, and to both processes
                 time.sleep(_DELAY)
                 worker.send_signal(request)

@@ -8,11 +8,9 @@ from __future__ import annotations
 import errno
 import logging
 import re
-import signal
 import socket
 import sys
 import threading
-from collections.abc import Callable
 from contextlib import suppress
 
 import msgspec
@@ -64,7 +62,7 @@ def main(host: socket.socket) -> int:
         options = _read_options(launch)
         configure_logging(options.app, options.url, as_json=options.logs_json)
         supervisor = Supervisor(options, on_import=report_import, on_ready=report_ready)
-        watched = (host, launch.host_pid, supervisor.stop_listening)
+        watched = (host, launch.host_pid, supervisor)
         threading.Thread(target=_watch_host, args=watched, name="dibs-host-watcher", daemon=True).start()
         supervisor.run()
     except errors.DibsError as error:
@@ -100,8 +98,8 @@ def _is_outage(error: errors.DibsError) -> bool:
     )
 
 
-def _watch_host(host: socket.socket, pid: int, stop_listening: Callable[[], None]) -> None:
-    """Turn the host's requests, and its death, into the signals that stop a supervisor.
+def _watch_host(host: socket.socket, pid: int, supervisor: Supervisor) -> None:
+    """Stop the supervisor when the host requests it, and abort it when the host dies.
 
     The socket stays open if the host dies while its forked children live, so the parent's pid is checked too.
     """
@@ -113,12 +111,11 @@ def _watch_host(host: socket.socket, pid: int, stop_listening: Callable[[], None
                 # systemd may already have sent SIGTERM to every process. A second one would end the grace period.
                 signal_self(HANG_UP)
                 if request == DETACH:
-                    stop_listening()
+                    supervisor.stop_listening()
                     with suppress(OSError):  # the host has not waited
                         host.shutdown(socket.SHUT_WR)
                     return
-    signal_self(signal.SIGTERM)
-    signal_self(signal.SIGINT)  # two signals of one kind could arrive as one
+    supervisor.abort("the exit of the worker's host")
 
 
 def _read_options(launch: Launch) -> WorkerOptions:

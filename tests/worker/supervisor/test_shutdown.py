@@ -92,3 +92,12 @@ def test_a_signal_while_a_file_change_is_waited_out_gets_its_grace_and_restarts_
     assert ending.begin_if_signalled()
     assert not ending.is_to_restart
     assert not ending.must_exit(is_idle=False)
+
+
+def test_a_second_signal_is_logged_once(signals, caplog):
+    ending = Shutdown(signals, 25.0)
+    signals.stops = 2
+    ending.begin_if_signalled()
+
+    assert (ending.must_exit(is_idle=False), ending.timeout()) == (True, 0)
+    assert ["cause=a second signal" in line for line in caplog.messages] == [True]

@@ -8,7 +8,15 @@ import signal
 
 import pytest
 
+from dibs.worker.supervisor import signals as module
 from dibs.worker.supervisor.signals import Signals
+from tests.worker.supervisor.stepping import Clock
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    monkeypatch.setattr(module, "time", made := Clock())
+    return made
 
 
 def is_readable(signals: Signals) -> bool:
@@ -16,7 +24,7 @@ def is_readable(signals: Signals) -> bool:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_each_request_to_stop_counts_and_wakes(number: signal.Signals) -> None:
+def test_each_request_to_stop_counts_and_wakes(number: signal.Signals, clock) -> None:
     with Signals() as signals:
         for count in (1, 2):
             os.kill(os.getpid(), number)
@@ -25,9 +33,44 @@ def test_each_request_to_stop_counts_and_wakes(number: signal.Signals) -> None:
             assert is_readable(signals)
             signals.clear()
             assert not is_readable(signals)
+            clock.sleep(1)
 
 
-def test_a_terminal_that_is_closed_asks_to_stop_once(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("first", [signal.SIGTERM, signal.SIGINT])
+def test_a_sigterm_within_a_second_of_the_first_signal_is_the_same_request(clock, first):
+    counts = []
+    with Signals() as signals:
+        signal.raise_signal(first)
+        for _ in range(3):
+            clock.sleep(0.4)
+            signal.raise_signal(signal.SIGTERM)
+            counts.append(signals.stops)
+
+    assert counts == [1, 1, 2]
+
+
+@pytest.mark.usefixtures("clock")
+def test_a_quick_second_ctrl_c_counts():
+    with Signals() as signals:
+        signal.raise_signal(signal.SIGINT)
+        signal.raise_signal(signal.SIGINT)
+
+        assert signals.stops == 2
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize("earlier", [0, 1])
+def test_an_abort_needs_no_pause(earlier):
+    with Signals() as signals:
+        for _ in range(earlier):
+            signal.raise_signal(signal.SIGTERM)
+
+        signals.abort("a test")
+
+        assert signals.stops > 1
+
+
+def test_a_terminal_that_is_closed_asks_to_stop_once(monkeypatch: pytest.MonkeyPatch, clock) -> None:
     # The tests themselves may have been started by nohup.
     monkeypatch.setattr(signal, "getsignal", lambda number: signal.SIG_DFL)
     with Signals() as signals:
@@ -36,6 +79,7 @@ def test_a_terminal_that_is_closed_asks_to_stop_once(monkeypatch: pytest.MonkeyP
 
         assert signals.stops == 1
         assert is_readable(signals)
+        clock.sleep(1)
         os.kill(os.getpid(), signal.SIGTERM)
         assert signals.stops == 2
 

@@ -25,6 +25,8 @@ class Shutdown:
         #: Whether the shutdown has begun, so that no new jobs are taken.
         self.is_begun = False
         self._is_to_restart = False
+        #: Whether a second request to stop has ended the grace period.
+        self.is_cut_short = False
 
     def begin(self, *, grace: float | None, is_to_restart: bool = False) -> None:
         """Stop taking jobs. Running jobs have `grace` seconds to finish; None means no limit."""
@@ -55,7 +57,7 @@ class Shutdown:
 
         Without a signal, the grace period starts at the first call.
         """
-        if self._signals.stops > 1:
+        if self._notice_second_stop():
             return 0.0
         if self._deadline is None:
             self._deadline = time.monotonic() + self._grace
@@ -65,7 +67,14 @@ class Shutdown:
         """Return whether the worker must exit: it is idle, the grace period is over, or a second signal arrived."""
         if not self.is_begun:
             return False
-        return is_idle or self._signals.stops > 1 or (self.left is not None and self.left <= 0)
+        return is_idle or self._notice_second_stop() or (self.left is not None and self.left <= 0)
+
+    def _notice_second_stop(self) -> bool:
+        """Return whether a second request has arrived, and log it once. A signal's handler must not log."""
+        if self._signals.stops > 1 and not self.is_cut_short:
+            self.is_cut_short = True
+            log.warning("stopping at once, without the rest of the grace period cause=%s", self._signals.second_stop)
+        return self.is_cut_short
 
 
 def end_executors(executors: list[ExecutorHandle]) -> None:

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import io
 import signal
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Any, TextIO
 
-from dibs.system.signals import CHILD_EXIT, GROW, HANG_UP, SHRINK, accept, blocked
+from dibs.system.signals import CHILD_EXIT, GROW, HANG_UP, SHRINK, accept, blocked, signal_self
 from dibs.system.sockets import connected_pair
+
+#: Seconds after a stop request in which SIGTERM is the same request. A launcher such as `uv run` forwards the signal
+#: that a service manager has also sent to the worker.
+_SAME_REQUEST = 1.0
 
 
 class Stopped(BaseException):
@@ -21,8 +26,12 @@ class Signals:
     """A context manager that records the signals' requests, and makes a descriptor readable at every signal."""
 
     def __init__(self) -> None:
-        #: The number of SIGTERM and SIGINT signals received. SIGHUP counts once.
+        #: The number of requests to stop.
         self.stops = 0
+        #: What the second request was, for the log.
+        self.second_stop = "a second signal"
+        self._first_stop = 0.0
+        self._is_aborted = False
         self._is_interrupting = False
         self._changes: list[int] = []
         self._reader, self._writer = connected_pair()
@@ -31,7 +40,7 @@ class Signals:
 
     def __enter__(self) -> Signals:
         handlers = {
-            signal.SIGTERM: self._stop,
+            signal.SIGTERM: self._terminate,
             signal.SIGINT: self._stop,
             GROW: self._grow,
             SHRINK: self._shrink,
@@ -69,6 +78,11 @@ class Signals:
         changes, self._changes = self._changes, []
         return changes
 
+    def abort(self, cause: str) -> None:
+        """Make two requests to stop. Any thread may call this."""
+        self.second_stop, self._is_aborted = cause, True
+        signal_self(signal.SIGTERM)
+
     @contextmanager
     def interrupting(self) -> Iterator[None]:
         """Raise `Stopped` in the block as soon as a stop is requested."""
@@ -94,8 +108,14 @@ class Signals:
 
     def _stop(self, number: int, frame: FrameType | None) -> None:
         del number, frame
-        self.stops += 1
+        if not self.stops:
+            self._first_stop = time.monotonic()
+        self.stops += 2 if self._is_aborted else 1
         self._interrupt()
+
+    def _terminate(self, number: int, frame: FrameType | None) -> None:
+        if not self.stops or self._is_aborted or time.monotonic() >= self._first_stop + _SAME_REQUEST:
+            self._stop(number, frame)
 
     def _hang_up(self, number: int, frame: FrameType | None) -> None:
         """Request a stop.
@@ -103,9 +123,8 @@ class Signals:
         A repeat does not force the exit: the shell sends one SIGHUP, and the system sends another when the shell
         exits.
         """
-        del number, frame
-        self.stops = max(self.stops, 1)
-        self._interrupt()
+        if not self.stops:
+            self._stop(number, frame)
 
     def _ignore(self, number: int, frame: FrameType | None) -> None:
         """Do nothing. Only a signal with a handler writes to the wake-up descriptor."""

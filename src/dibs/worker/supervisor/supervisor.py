@@ -195,6 +195,10 @@ class Supervisor:
         """Free the address of the metrics for a successor. Any thread may call this."""
         self._listening.close()
 
+    def abort(self, cause: str) -> None:
+        """Stop without a grace period. Any thread may call this."""
+        self._signals.abort(cause)
+
     @property
     def is_to_restart(self) -> bool:
         """Whether the worker stopped in order to restart."""
@@ -808,10 +812,13 @@ class Supervisor:
         executor.process.reap(is_waiting=True)
         self._read_last(executor)
         self._recall(executor)
+        cause = "The worker was stopped, and this job did not end within the grace period."
+        if self._shutdown.is_cut_short:
+            cause += f" That period ended early, after {self._signals.second_stop}."
         for number, delivery in list(executor.running.items()):
             run, is_cancelled = executor.run_of(number), number in executor.cancels.deadlines
             if has_start_mark(delivery.message):
-                dead = bury_lost_run("The worker was stopped, and this job did not end within the grace period.", run)
+                dead = bury_lost_run(cause, run)
                 self._client.end(executor.finish(number)[0], Cancelled(run) if is_cancelled else dead)
                 continue
             self._client.interrupt(delivery, run)
