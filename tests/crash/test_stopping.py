@@ -205,12 +205,12 @@ def test_an_executor_that_can_not_be_replaced_is_tried_less_and_less_often(tmp_p
         (tmp_path / "down").touch()
         began = time.monotonic()
         os.kill(worker.executors[0], signal.SIGKILL)
-        until(lambda: "could not be replaced" in worker.log)
+        until(lambda: "could not start" in worker.log)
         broker = world.open()
         broker.send([job("plain") for _ in range(200)])
         until(lambda: not any(info.ready for info in broker.queues()))
 
-        assert worker.log.count("could not be replaced") <= max(4, 2 + math.log2(time.monotonic() - began))
+        assert worker.log.count("could not start") <= max(4, 2 + math.log2(time.monotonic() - began))
         assert "postgresql://shop:***@db/shop" in worker.log
         assert "secret" not in worker.log
     world.close()

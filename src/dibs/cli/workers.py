@@ -31,7 +31,7 @@ JSON output (an array; times are milliseconds since 1970):
   ended                 runs by outcome: done, fan-out, retry, dead, cancelled
   memory_bytes          the supervisor's memory
   is_ending             true while the worker shuts down
-  errors                why its "schedules" or its "gate" cannot start
+  errors                why "executors", "schedules" or "gate" cannot start
   executors             pid, started, memory_bytes, finished, state, held and
                         running of each
   executors[].running   at most 100 jobs: id, task, queue, attempt, since and

@@ -59,7 +59,7 @@ class WorkerInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     queues: list[str]
     #: The registered tasks; None for an older worker.
     tasks: list[str] | None = None
-    #: How many jobs it can run at a time.
+    #: How many jobs it can run at a time. Executors that fail to start do not count.
     slots: int
     #: Each has `pid`, `memory_bytes` and `running`: jobs with `id`, `task`, `queue`, `since` and `progress`.
     executors: list[ExecutorInfo] = []
@@ -69,7 +69,7 @@ class WorkerInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     memory_bytes: int = 0
     #: The worker is stopping and takes no more jobs.
     is_ending: bool = False
-    #: Why a part of the worker does not work, by the part's name: "storage", "schedules" or "gate".
+    #: Why a part of the worker does not work, by the part's name: "storage", "executors", "schedules" or "gate".
     errors: dict[str, str] = {}
     #: The answers to recent requests for stacks: a `JobStack` as JSON, by the job's id.
     _stacks: dict[str, str] | msgspec.UnsetType = msgspec.UNSET

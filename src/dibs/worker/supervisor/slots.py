@@ -45,14 +45,35 @@ class Slots:
         self.returns = OF_DEATHS
         #: See `Capabilities`.
         self.has_atomic_settle = True
+        #: Why an executor last failed to start. It is "" once as many are ready as are wanted.
+        self.start_error = ""
         self._suspects: deque[Delivery] = deque()
         #: Until this time, an executor is kept free for marked suspects that were postponed.
         self._kept_until = 0.0
 
     @property
     def total(self) -> int:
-        """How many jobs the worker can run at a time."""
+        """How many jobs the worker can run at a time if all its executors start."""
         return self._slots * self._wanted
+
+    @property
+    def failing(self) -> int:
+        """How many executors are missing since one has failed to start."""
+        return max(0, self._wanted - len(self._working)) if self.start_error else 0
+
+    @property
+    def existing(self) -> int:
+        """`total` without the slots of the `failing` executors."""
+        return self._slots * (self._wanted - self.failing)
+
+    @property
+    def _working(self) -> list[ExecutorHandle]:
+        return [each for each in self.executors if each.lifecycle.is_ready and not each.lifecycle.is_retired]
+
+    def forget_start_error(self) -> None:
+        """Forget it if no executor is missing, so that a later replacement does not count as failing."""
+        if not self.failing:
+            self.start_error = ""
 
     def resize(self, change: int) -> bool:
         """Add or remove one executor, and return whether that is possible."""
@@ -60,6 +81,7 @@ class Slots:
             return False
         self._wanted += change
         self._surplus = max(0, self._surplus - change)
+        self.forget_start_error()
         return True
 
     @property
@@ -203,12 +225,7 @@ class Slots:
         """Start a marked suspect in an empty executor, if there is one and no other marked suspect is held."""
         if any(held.message.is_suspect for held in self.running):
             return False
-        working = [
-            executor
-            for executor in self.executors
-            if executor.lifecycle.is_ready and not executor.lifecycle.is_retired
-        ]
-        empty = [executor for executor in working if not executor.running]
+        empty = [executor for executor in self._working if not executor.running]
         if not empty:
             return False
         executor = max(empty, key=lambda executor: executor.lifecycle.is_quarantine)

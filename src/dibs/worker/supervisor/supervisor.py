@@ -28,6 +28,7 @@ from dibs.errors import AppNotFound, DibsError
 from dibs.ledger.job_info import Note
 from dibs.model.headers import CHECKPOINT
 from dibs.model.start_marks import bury_lost_run, has_start_mark
+from dibs.model.tracebacks import gist
 from dibs.outcome import Cancelled, Outcome, Released
 from dibs.system.children import reap_orphans
 from dibs.system.cpus import usable_cpus
@@ -588,6 +589,7 @@ class Supervisor:
         self._failed_starts = 0
         self._starts.end(executor.process.pid)
         executor.lifecycle.mark_ready()  # even if connecting fails, its stop hooks must run
+        self._slots.forget_start_error()
         if not self._client.is_connected and self._failure is None:
             try:
                 self._connect(ready)
@@ -637,14 +639,16 @@ class Supervisor:
 
     def _on_refused(self, executor: ExecutorHandle, error: str) -> None:
         executor.lifecycle.mark_refused()
+        self._slots.start_error = gist(error)
         if not self._client.is_connected:
             self._fail(AppNotFound(error))
         elif self._slots.has_executor:
-            log.error("an executor could not be replaced; the others continue\n%s", error)
+            log.error("an executor could not start; the others continue\n%s", error)
         else:
-            log.error("an executor could not be replaced; no executor is left to take jobs\n%s", error)
+            log.error("an executor could not start; no executor is left to take jobs\n%s", error)
 
     def _on_not_started(self, error: OSError) -> None:
+        self._slots.start_error, self._snapshots.is_stale = str(error), True
         self._note_failed_start()
         if not self._shutdown.is_begun:
             log.error("executor not started; trying again in %.1f s: %s", self._spawn_pause.seconds, error)
@@ -712,6 +716,8 @@ class Supervisor:
             return
         if not executor.lifecycle.is_refused:
             log.warning("executor died pid=%d cause=%s jobs=%s", executor.process.pid, death, ids(held))
+            if not executor.lifecycle.is_ready:
+                self._slots.start_error = str(death)
         if not executor.lifecycle.is_ready and not self._client.is_connected:
             self._fail(AppNotFound(f"The executor died while it imported {self._options.app}: {death}."))
         if not held and not self._spawn_pause.is_on:  # several that die together are one failure

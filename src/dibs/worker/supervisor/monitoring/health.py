@@ -90,6 +90,8 @@ class Health:
         """Return why the worker is not ready, for a client without authentication; None if it is ready."""
         if self._client.faults.lasting() is not None or self._client.pause.is_on:
             return _FAILING
+        if not self.has_executor and not self._shutdown.is_begun:
+            return "no executor is ready"
         if not self.is_ready:
             return "not connected, or shutting down"
         return None if self._storage.passes() else "the broker cannot store jobs; the worker's log has the cause"

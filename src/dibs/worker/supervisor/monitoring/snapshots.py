@@ -11,6 +11,7 @@ import msgspec
 
 from dibs.ledger.snapshot import MOST_RUNNING, ExecutorInfo, Running, WorkerInfo
 from dibs.model.message import now_ms
+from dibs.model.url import mask
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, RetryIn
 from dibs.system.processes import resident_bytes
 from dibs.version import VERSION
@@ -25,6 +26,8 @@ from dibs.worker.supervisor.slots import Slots
 _INTERVAL, _SETTLED = 1.0, 0.05
 #: The characters of `DIBS_RELEASE` that are reported.
 _LONGEST_RELEASE = 200
+#: The same for the cause of a failed start.
+_LONGEST_CAUSE = 300
 #: The kinds of outcomes that are counted, as the snapshot names them.
 _KINDS: dict[str, type[Outcome]] = {
     "done": Done,
@@ -43,7 +46,8 @@ class SnapshotPublisher:
         self._slots = slots
         self._client = client
         self._collector = collector
-        self._started = now_ms()
+        #: When the worker started, in ms since 1970.
+        self.started = now_ms()
         self._host = socket.gethostname()
         self._release = _read_release()
         self._shown = -math.inf
@@ -70,7 +74,7 @@ class SnapshotPublisher:
 
     def publish_if_due(self, now: float, *, is_ending: bool) -> None:
         """Publish a snapshot if one is due."""
-        if self.last is not None and self.last.errors != self._client.errors:
+        if self.last is not None and self.last.errors != self._errors():
             self.is_stale = True
         if self.timeout(now) == 0.0:
             self.is_stale, self._shown, self.due = False, now, None
@@ -78,6 +82,8 @@ class SnapshotPublisher:
             self._client.show(self.last)
 
     def _snapshot(self, *, is_ending: bool) -> WorkerInfo:
+        # Readers divide the slots by the executors.
+        counted = [each for each in self._slots.executors if each.lifecycle.is_ready or not self._slots.failing]
         return WorkerInfo(
             worker=f"{self._host}:{os.getpid()}",
             host=self._host,
@@ -85,19 +91,25 @@ class SnapshotPublisher:
             version=VERSION,
             app=self._options.app,
             release=self._release,
-            started=self._started,
+            started=self.started,
             at=now_ms(),
             queues=list(self._client.queues),
             tasks=list(self._client.tasks),
-            slots=self._slots.total,
-            executors=[self._executor(executor) for executor in self._slots.executors],
+            slots=self._slots.existing,
+            executors=[self._executor(executor) for executor in counted],
             ended={kind: count for kind, outcome in _KINDS.items() if (count := self._client.ended[outcome])},
             memory_bytes=resident_bytes(os.getpid()),
             is_ending=is_ending,
-            errors=self._client.errors,
+            errors=self._errors(),
             _stacks=dict(self.stacks) or msgspec.UNSET,
             _private=self._find_private_notes() or msgspec.UNSET,
         )
+
+    def _errors(self) -> dict[str, str]:
+        if not (failing := self._slots.failing):
+            return self._client.errors
+        cause = mask(self._slots.start_error)[:_LONGEST_CAUSE]
+        return self._client.errors | {"executors": f"{failing} of this worker's executors cannot start: {cause}"}
 
     def _executor(self, executor: ExecutorHandle) -> ExecutorInfo:
         shown = islice(executor.running.items(), MOST_RUNNING)
