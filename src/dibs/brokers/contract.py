@@ -132,6 +132,15 @@ class QueueInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     pending: int | None = None
 
 
+class UnattendedJob(NamedTuple):
+    """A running job whose worker has died or is silent, and has not been recovered yet."""
+
+    id: str
+    queue: str
+    #: `host:pid`.
+    worker: str
+
+
 def attended(queues: Iterable[QueueInfo], workers: Collection[WorkerInfo]) -> list[QueueInfo]:
     """Return the queues with `consumers` set to their number of workers. Without workers, the broker's count stays.
 
@@ -164,6 +173,8 @@ class DrainCheck:
         self._thread: threading.Thread | None = None
         self._answer: bool | Exception = False
         self._is_outdated = False
+        #: The ready and the delayed jobs at the last count, as far as the broker counts them.
+        self.waiting = 0
 
     def reset(self) -> None:
         """Discard the pending answer: a job has ended since the question, and may have enqueued more."""
@@ -195,6 +206,7 @@ class DrainCheck:
 
     def _ask(self) -> bool:
         queues = self._broker.queues(self._names, only=True)
+        self.waiting = sum(info.ready + (info.delayed or 0) for info in queues)
         if self._ignores_blocked and any(info.ready and not info.is_paused for info in queues):
             blocked = self._broker.gate.report().blocked
             queues = [
@@ -372,6 +384,10 @@ class Broker(Protocol):
 
     def resume_task(self, task: str) -> None:
         """End the pause of a task, if it has one. Without `counts_held`, its jobs still wait out their last delay."""
+        ...
+
+    def unattended_jobs(self, queues: Collection[str]) -> list[UnattendedJob]:
+        """Return the running jobs of these queues whose worker is silent. RabbitMQ requeues them by itself."""
         ...
 
     def paused_tasks(self) -> list[PausedTask]:

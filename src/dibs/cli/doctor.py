@@ -67,7 +67,8 @@ findings on every broker:
   schedule-asleep     no worker both declares a schedule and consumes its queue
   schedule-failing    a schedule keeps skipping, its jobs fail or cannot run,
                       or its rule is invalid
-  worker-incomplete   a worker's schedules or gate cannot start
+  worker-incomplete   a worker's executors, schedules or gate cannot start
+  worker-silent       running jobs have a worker that has died or is cut off
   worker-failing      a worker has met storage errors for 15 seconds
   cannot-store        a trial job was refused (SQLite and PostgreSQL)
   limit-set-by-hand   dibs limits set overrides the number or rate in the code
@@ -81,6 +82,7 @@ findings on every broker:
                       order, fair turns, debouncing or flows, which are in use
   producers-too-old   unfinished jobs arrived without their key or limit
   versions-differ     workers run another version of dibs
+  tasks-differ        workers of one queue seem to run two apps
   silent-consumer     a consumer is another program or a hanging worker
   clock-skew          a clock is more than five seconds off
   unreadable          a check could not get its data

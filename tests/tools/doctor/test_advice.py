@@ -13,6 +13,7 @@ from dibs.model.message import now_ms
 from dibs.outcome import Dead
 from dibs.tools.doctor import snapshot
 from tests.conformance.asking import a_run
+from tests.support.remote import RemoteConsumer
 from tests.support.waiting import job, receive, until
 from tests.tools.doctor.conftest import QUEUE, on_sqlite
 from tests.tools.doctor.looking import show
@@ -133,3 +134,18 @@ def test_a_long_ledger_is_read_by_listing_jobs(operator, monkeypatch):
     operator.paste(operator.find("ledger-unread"))
 
     assert "ledger-unread" not in operator.advice()
+
+
+@pytest.mark.parametrize("shared_world", ["sqlite", "postgres"], indirect=True)
+def test_the_running_job_of_a_killed_worker_is_run_by_the_next(operator, shared_world):
+    broker = operator.open()
+    broker.send([message := work()])
+    doomed = RemoteConsumer(shared_world.url, "shop", [QUEUE], limit=1)
+    assert len(doomed.receive(1)) == 1
+    assert "worker-silent" not in operator.advice()
+    doomed.kill()
+
+    operator.paste(operator.find("worker-silent"), "--burst -p 1")
+
+    assert broker.ledger.job(message.id).status == "done"
+    operator.assert_gone("worker-silent")

@@ -231,3 +231,14 @@ def test_an_examination_changes_nothing(shared_world: World, make: Callable[[Bro
 
     assert first == second
     assert set(first) - OLD <= {"no-ledger"}
+
+
+@pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)
+@pytest.mark.parametrize(
+    ("queue", "tasks", "is_noted"), [("a", ["other"], True), ("a", ["known", "new"], False), ("b", ["other"], False)]
+)
+def test_workers_of_one_queue_that_lack_each_others_tasks_are_noted(shared_world, queue, tasks, is_noted):
+    show(shared_world.open().consume(["a"], limit=1))
+    show(shared_world.open().consume([queue], limit=1), worker="host:8", tasks=tasks)
+
+    assert ("tasks-differ" in findings(shared_world)) == is_noted

@@ -124,7 +124,7 @@ class SteppedWorker:
 
     def enqueue(self, **fields):
         self._count += 1
-        self.broker.send([job("a", id=f"job-{self._count}", task="t", **fields)])
+        self.broker.send([job("a", id=f"job-{self._count}", **({"task": "t"} | fields))])
 
     def assign(self, *, started, prefetched=0, **fields):
         for _ in range(started + prefetched):

@@ -5,6 +5,7 @@ from unittest.mock import PropertyMock, patch
 import pytest
 from msgspec.structs import replace
 
+from dibs.brokers.contract import UnattendedJob
 from dibs.errors import BrokerUnavailable
 from dibs.model.message import now_ms
 from dibs.outcome import Cancelled, RetryIn
@@ -58,7 +59,7 @@ def test_a_job_that_ends_in_the_turn_of_its_delivery_restarts_the_time(worker):
 
 def test_a_job_whose_task_the_worker_lacks_does_not_restart_the_time(worker):
     worker.turn(after=MAX_IDLE - 1)
-    worker.assign(started=1)
+    worker.assign(started=1, task="other")
     message = replace(worker.handle.running[1].message, unknown_since=now_ms())
     worker.report(Finished(1, RetryIn(4000, message)))
     assert not worker.must_exit
@@ -118,3 +119,24 @@ def test_a_worker_wakes_to_watch_its_connection_and_does_not_spin_while_it_stops
     worker.stop()
 
     assert worker.supervisor._shutdown_timeout(worker.clock.monotonic() + 2 * MAX_IDLE) > 1
+
+
+def test_a_worker_says_how_many_jobs_it_leaves(worker, caplog):
+    caplog.set_level("INFO")
+    worker.enqueue(due=now_ms() + 3_600_000)
+
+    assert stays_for_the_whole_time(worker)
+
+    assert caplog.messages[-1].endswith("wait for the next worker jobs=1")
+
+
+def test_a_silent_workers_job_keeps_the_worker_for_a_minute_at_most(worker):
+    held = [UnattendedJob("1", "a", "host:7")]
+    with patch.object(worker.supervisor._client._broker, "unattended_jobs", return_value=held):
+        worker.turn(after=MAX_IDLE + 1)
+        worker.turn(after=59)
+        assert not worker.must_exit
+
+        worker.turn(after=2)
+
+    assert worker.must_exit

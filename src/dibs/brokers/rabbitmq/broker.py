@@ -15,7 +15,15 @@ from typing import TYPE_CHECKING, Literal
 import msgspec
 from pika import exceptions
 
-from dibs.brokers.contract import CancelAnswer, Capabilities, PurgeState, Queue, QueueInfo, ignore_batch
+from dibs.brokers.contract import (
+    CancelAnswer,
+    Capabilities,
+    PurgeState,
+    Queue,
+    QueueInfo,
+    UnattendedJob,
+    ignore_batch,
+)
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import request
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
@@ -277,6 +285,9 @@ class RabbitBroker:
 
     def resume_task(self, task: str) -> None:
         self._order([TaskPause(task, False, now_ms())], f"resuming task {task!r}")
+
+    def unattended_jobs(self, queues: Collection[str]) -> list[UnattendedJob]:  # noqa: ARG002
+        return []
 
     def paused_tasks(self) -> list[PausedTask]:
         self._read_control()

@@ -18,6 +18,7 @@ from dibs.brokers.contract import (
     PurgeState,
     Queue,
     QueueInfo,
+    UnattendedJob,
     ignore_batch,
 )
 from dibs.brokers.sql import queue_list
@@ -166,6 +167,9 @@ class SqlBroker:
 
     def resume_task(self, task: str) -> None:
         self._admin().resume_task(task)
+
+    def unattended_jobs(self, queues: Collection[str]) -> list[UnattendedJob]:
+        return self._admin().unattended_jobs(queues)
 
     def paused_tasks(self) -> list[PausedTask]:
         return self._admin().paused_tasks()

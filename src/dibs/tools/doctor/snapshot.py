@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 import msgspec
 
-from dibs.brokers.contract import Broker, Queue, QueueInfo
+from dibs.brokers.contract import Broker, Queue, QueueInfo, UnattendedJob
 from dibs.brokers.flows.contract import FlowSummary
 from dibs.brokers.gate import GateReport
 from dibs.client.gating import Gating
@@ -86,6 +86,8 @@ class DoctorSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     waiting: list[JobInfo] = []
     #: Jobs that wait though a worker could run them, the oldest of each queue.
     stuck: list[JobInfo] = []
+    #: Running jobs whose worker is silent.
+    unattended: list[UnattendedJob] = []
     #: Jobs that have been ready for a long time and are in no queue.
     overdue: list[MissingJobs] = []
     #: The dead letters of the last two hours.
@@ -162,7 +164,7 @@ def gather(
         gating=gating,
         declared=schedules,
     )
-    counts = (_ask_workers, _ask_queues, _ask_pauses, _ask_gate, _ask_flows)
+    counts = (_ask_workers, _ask_queues, _ask_unattended, _ask_pauses, _ask_gate, _ask_flows)
     for ask in (*counts, _ask_jobs, _ask_former_queues, _ask_overdue, _ask_schedules, _try_job):
         try:
             snapshot = ask(snapshot, broker, [queue.name for queue in queues])
@@ -242,6 +244,14 @@ def _ask_workers(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str])
     # Otherwise the checks would conclude that no worker answers.
     diagnostics = msgspec.structs.replace(snapshot.diagnostics, has_workers=False)
     return msgspec.structs.replace(snapshot, diagnostics=diagnostics, troubles=[*snapshot.troubles, ping.no_workers])
+
+
+def _ask_unattended(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:
+    del names
+    busy = [queue.name for queue in snapshot.queues if queue.running]
+    if not busy or not snapshot.diagnostics.has_workers:
+        return snapshot
+    return msgspec.structs.replace(snapshot, unattended=broker.unattended_jobs(busy))
 
 
 def _ask_pauses(snapshot: DoctorSnapshot, broker: Broker, names: Sequence[str]) -> DoctorSnapshot:

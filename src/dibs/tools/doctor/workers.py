@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import combinations
 
 from dibs.brokers.faults import STORAGE
 from dibs.ledger.snapshot import WorkerInfo
@@ -37,6 +38,8 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings."""
     yield from _failing(snapshot.workers)
     yield from _stopped_parts(snapshot.workers)
+    yield from _silent(snapshot)
+    yield from _of_several_apps(snapshot.workers)
     others = [worker for worker in snapshot.workers if worker.version != snapshot.version]
     if others:
         named = ", ".join(f"{worker.worker} {worker.version}" for worker in others[:_NAMED])
@@ -83,3 +86,32 @@ def _stopped_parts(workers: Sequence[WorkerInfo]) -> Iterator[Finding]:
             why=stopped[0].errors[part],
             mend="remove that cause; the workers try again by themselves",
         )
+
+
+def _silent(snapshot: DoctorSnapshot) -> Iterator[Finding]:
+    if jobs := snapshot.unattended:
+        silent = list_names(sorted({job.worker for job in jobs}))
+        yield Finding(
+            name="worker-silent",
+            severity="warning" if snapshot.workers else "problem",
+            what=f"These jobs count as running, but their worker ({silent}) is silent: "
+            f"{list_names([job.id for job in jobs])}.",
+            why="That worker has died or lost its connection. Its jobs run again when another worker recovers them.",
+            mend="wait; a running worker does that by itself" if snapshot.workers else snapshot.worker_command(),
+        )
+
+
+def _of_several_apps(workers: Sequence[WorkerInfo]) -> Iterator[Finding]:
+    kinds = {(frozenset(worker.tasks or ()), frozenset(worker.queues)): worker.worker for worker in workers}
+    for ((tasks, queues), worker), ((other_tasks, other_queues), other) in combinations(kinds.items(), 2):
+        if (shared := queues & other_queues) and tasks - other_tasks and other_tasks - tasks:
+            yield Finding(
+                name="tasks-differ",
+                severity="note",
+                what=f"Workers {worker} and {other} share queue {min(shared)!r}, but each has tasks that the other "
+                f"lacks, such as {min(tasks - other_tasks)} and {min(other_tasks - tasks)}.",
+                why="Two apps without namespaces run each other's tasks of the same name, and end each other's "
+                "schedules. During a deployment, the difference is harmless.",
+                mend="if they are two apps, give each a namespace=",
+            )
+            return

@@ -41,6 +41,7 @@ from dibs.worker.supervisor.features.rerouting import Rerouter
 from dibs.worker.supervisor.features.scheduling import Scheduling
 from dibs.worker.supervisor.monitoring.outcome_sender import OutcomeSender
 from dibs.worker.supervisor.monitoring.worker_log import ids, report
+from dibs.worker.supervisor.silent_workers import SilentWorkers
 
 if TYPE_CHECKING:
     from dibs.metrics.tally import OutcomeCounters
@@ -64,6 +65,7 @@ class BrokerClient:
         self._broker: Broker | None = None
         self._consumer: Consumer | None = None
         self._drain_check: DrainCheck | None = None
+        self._silent_workers: SilentWorkers | None = None
         self._is_burst = False
         #: Whether the consumer is registered with the selector.
         self._is_listening = False
@@ -112,6 +114,7 @@ class BrokerClient:
         self._is_burst = options.is_burst
         if options.is_burst or options.max_idle is not None:
             self._drain_check = DrainCheck(self._broker, self.queues, ignores_blocked=not options.is_burst)
+            self._silent_workers = SilentWorkers(self._broker, self.queues)
         self._consumer.run_in_background()
         self.has_atomic_settle = self._broker.capabilities.has_atomic_settle
         if not self._broker.capabilities.counts_deaths:
@@ -402,7 +405,7 @@ class BrokerClient:
             log.warning(text, error)
 
     def is_drained(self) -> bool:
-        """Return whether the broker counts no ready job in this worker's queues."""
+        """Return whether the broker counts no ready job in this worker's queues, and none awaits its recovery."""
         if self._drain_check is None or self._outcomes or self.faults.has_rejection:
             return False
         is_pruning = self._pruner is not None and self._pruner.is_running
@@ -411,13 +414,23 @@ class BrokerClient:
             self._drain_check.reset()
             return False
         try:
-            if (self._consumer is not None and not self._consumer.flush()) or not self._drain_check.poll():
+            if self._consumer is not None and not self._consumer.flush():
+                return False
+            # In this order, the count includes a job that is recovered meanwhile.
+            if (
+                self._silent_workers is not None and self._silent_workers.must_wait()
+            ) or not self._drain_check.poll():
                 return False
         except BrokerError as error:
             self._begin_pause("receive", error)
             return False
         # A job that was delivered during the count is not counted as ready, but can still be received.
         return self._consumer is None or not is_readable(self._consumer, 0.0)
+
+    @property
+    def left_waiting(self) -> int:
+        """How many jobs `is_drained` has last counted that are delayed, paused, or wait for a limit or a key."""
+        return 0 if self._drain_check is None else self._drain_check.waiting
 
     def discard_count(self) -> None:
         """Let `is_drained` ignore an answer that it has asked for earlier."""

@@ -759,6 +759,8 @@ class Supervisor:
                 self._shutdown.begin(grace=None)
         elif self._idle_exit is not None and self._idle_exit.is_due(now):
             log.info("stopping; no job for %g s", self._options.max_idle)
+            if waiting := self._client.left_waiting:
+                log.info("jobs that are delayed, paused or limited wait for the next worker jobs=%d", waiting)
             self._shutdown.begin(grace=None)
 
     def _shutdown_timeout(self, now: float) -> float | None:

@@ -12,7 +12,7 @@ from typing import Literal
 
 from msgspec.structs import replace
 
-from dibs.brokers.contract import CancelAnswer, PurgeState, QueueInfo
+from dibs.brokers.contract import CancelAnswer, PurgeState, QueueInfo, UnattendedJob
 from dibs.brokers.sql import cancel_requests, queue_list, workers
 from dibs.brokers.sql.admin.dead_letters import BATCH, LAST_SEQ, DeadLetters, write_batch
 from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
@@ -53,6 +53,8 @@ _PENDING = _COUNT.format(f"state = {DELAYED} AND due = {PENDING}")
 _ALL_QUEUES = f"SELECT name, paused, {_READY}, {_DELAYED}, {_DEAD}, {_PENDING} FROM dibs_queues"
 _NAMED_QUEUES = f"{_ALL_QUEUES} WHERE name IN (SELECT value FROM json_each(:names))"
 _RUNNING = f"SELECT queue, count(*) FROM dibs_jobs WHERE state = {RUNNING} GROUP BY queue"
+# Served by dibs_running: one worker's receipts are a range.
+_HELD = f"SELECT id, queue FROM dibs_jobs WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
 
 
 class SqlAdmin:
@@ -83,6 +85,22 @@ class SqlAdmin:
             empty = QueueInfo(name=name, ready=0, running=0, delayed=0, dead=0, pending=0, consumers=0)
             insort(found, empty, key=lambda info: info.name)
         return [info for info in found if self._prefix + info.name not in hidden]
+
+    @repeatable
+    def unattended_jobs(self, queues: Collection[str]) -> list[UnattendedJob]:
+        stored = {self._prefix + queue: queue for queue in queues}
+        with self._engine.session() as session, session.read():
+            connection = session.connection
+            listed = workers.read_all(connection)
+            serving = [worker for worker in listed if not stored.keys().isdisjoint(json.loads(worker.queues))]
+            silent = sorted(set(serving).difference(session.find_alive(serving)))
+            held = [connection.execute(_HELD, workers.receipts_of(worker.id)) for worker in silent]
+            return [
+                UnattendedJob(job, stored[queue], worker.name)
+                for worker, jobs in zip(silent, held, strict=True)
+                for job, queue in jobs.fetchall()
+                if queue in stored
+            ]
 
     def dead_letters(self, queue: str) -> DeadLetters:
         self._check(queue)
