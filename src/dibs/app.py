@@ -84,7 +84,7 @@ class Dibs:
         namespace: a prefix for every name in the broker, so that several apps can share it.
         handover_timeout: the longest time, in seconds, that an enqueue waits for the broker.
         declare: False creates no queues, for RabbitMQ users without the permission.
-        unknown_task_limit: seconds for which the jobs of an unknown task are requeued, as in a rolling deployment.
+        unknown_task_limit: seconds for which jobs with an unknown task or argument are requeued, as in a deployment.
         keep_dead: seconds or a timedelta after which workers drop the dead letters of the queues that they consume.
             None keeps them for ever.
         defaults: the options of every task that does not set them itself. They do not apply to consumers.

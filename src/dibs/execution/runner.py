@@ -19,6 +19,7 @@ from dibs.execution.hooks import Hooks, blame, name_of
 from dibs.execution.reconciling import revise, revise_delivered, revise_pending
 from dibs.execution.run import Call
 from dibs.execution.unfinished_work import DecoratedBody
+from dibs.execution.unknown_arguments import may_be_newer
 from dibs.flows.deadlocks import FindRule, find_deadlock
 from dibs.functions.listener import Listener
 from dibs.model.body import Unreadable
@@ -38,7 +39,7 @@ if TYPE_CHECKING:
     from dibs.schedules.task_catalog import DerivedOptions
 
 _Loaded = tuple[AnyTask, DecoratedBody | None]
-#: The shortest and the longest delay, in seconds, before a job of an unknown task is delivered again.
+#: The shortest and the longest delay, in seconds, before a job of an unknown task or argument is delivered again.
 _UNKNOWN_WAITS = (1.0, 60.0)
 
 
@@ -79,6 +80,8 @@ class Runner:
         self.on_load: Callable[[AnyTask], None] = lambda _: None
         #: Returns the cause and the fix for the name of an unknown task, or "".
         self.advise_unknown: Callable[[str], str] = lambda name: advise_other_import(name, list(tasks))
+        #: When the worker started, in ms since 1970. None in `drain`, which passes no unknown argument on.
+        self.worker_started: int | None = None
         #: See `Standing.overruled`.
         self.superseded: Mapping[tuple[str, str], DerivedOptions] = {}
         #: See `warn_if_uncovered`.
@@ -118,7 +121,7 @@ class Runner:
         except Unreadable as error:
             return Dead("unreadable", clip_error(str(error)))
         except BadArguments as error:
-            return Dead("bad-arguments", clip_error(str(error)))
+            return self._refuse_arguments(delivered, task, str(error))
         policy = task.policy.overridden_by(message.headers) if message.headers else task.policy
         hooks = self._hooks if self._hooks.arounds and task.name not in self._hooks.integration_tasks else None
         return Call(
@@ -255,10 +258,6 @@ class Runner:
         )
 
     def _unknown(self, message: Message, name: str) -> Outcome:
-        """Requeue the job for a while: during a rolling deployment, another worker knows the task."""
-        now = now_ms()
-        since = min(message.unknown_since or now, now)  # another program may have set a time in the future
-        waited = (now - since) / 1000
         advice = self.advise_unknown(name) or (
             "Import the task's module at the end of the module that the worker loads. This worker has: "
             f"{', '.join(sorted(self._tasks)) or 'none'}."
@@ -266,11 +265,25 @@ class Runner:
         text = (
             f"Job {message.id} names task {name!r}, which is not registered in any worker that received it. {advice}"
         )
+        return self._pass_on(message, Dead("unknown-task", clip_error(text)))
+
+    def _refuse_arguments(self, message: Message, task: AnyTask, error: str) -> Outcome:
+        if self.worker_started is None or not task.signature.lacks_parameter(message):
+            return Dead("bad-arguments", clip_error(error))
+        advice = "The worker may also be older than the job's caller; then restart it with the new code."
+        dead = Dead("bad-arguments", clip_error(f"{error} {advice}"))
+        return self._pass_on(message, dead) if may_be_newer(message, self.worker_started) else dead
+
+    def _pass_on(self, message: Message, dead: Dead) -> Outcome:
+        """Requeue a job for a while before it dies: during a rolling deployment, another worker can run it."""
+        now = now_ms()
+        since = min(message.unknown_since or now, now)  # another program may have set a time in the future
+        waited = (now - since) / 1000
         if waited >= self._unknown_task_limit:
-            return Dead("unknown-task", clip_error(text))
+            return dead
         shortest, longest = _UNKNOWN_WAITS
         delay = min(max(waited / 2, shortest), longest, self._unknown_task_limit)
-        return RetryIn(delay, msgspec.structs.replace(message, unknown_since=since, error=clip_error(text), due=None))
+        return RetryIn(delay, msgspec.structs.replace(message, unknown_since=since, error=dead.error, due=None))
 
 
 def _too_late(message: Message) -> Dead | None:

@@ -64,7 +64,8 @@ class UnknownTasks:
 
 
 def unknown_since(delivered: Message, outcome: Outcome) -> int | None:
-    """Return since when the job waits for a worker with its task, or None if the outcome has another cause."""
+    """Return since when the job waits for a worker with its task and parameters; None for other outcomes."""
     if isinstance(outcome, RetryIn) and outcome.run is None and outcome.delay:
         return outcome.message.unknown_since
-    return delivered.unknown_since if isinstance(outcome, Dead) and outcome.reason == "unknown-task" else None
+    is_given_up = isinstance(outcome, Dead) and outcome.reason in {"unknown-task", "bad-arguments"}
+    return delivered.unknown_since if is_given_up else None

@@ -63,7 +63,7 @@ class Message(msgspec.Struct, Value, frozen=True, kw_only=True, omit_defaults=Tr
     due: int | None = None
     #: Dead with reason `expired` if it has not started by then, in ms since 1970.
     expires: int | None = None
-    #: When a worker first received it without knowing its task, in ms since 1970.
+    #: When a worker first received it without knowing its task or one of its arguments, in ms since 1970.
     unknown_since: int | None = None
     #: The error of the last failure.
     error: str | None = None

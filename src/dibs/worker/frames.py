@@ -48,6 +48,8 @@ class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
     max_memory: int | None = None
     #: Whether the last descriptor before this frame is for a `Mirror`.
     has_mirror: bool = False
+    #: When the worker started, in ms since 1970.
+    started: int | None = None
 
 
 class Start(msgspec.Struct, frozen=True, tag=1, array_like=True, gc=False):

@@ -56,6 +56,14 @@ def test_a_job_that_comes_back_waits_and_is_passed_on_again():
     assert steps == [(0, True), (1, False), (0, True)]
 
 
+def test_a_job_that_no_worker_may_want_comes_back_ever_more_seldom():
+    rerouter = Rerouter()
+
+    delays = [rerouter.choose_delay("a", 60, now, is_sure=False) for now in (5, 5.25, 21.25)]
+
+    assert delays == [0, 16, 0]
+
+
 def test_thousands_of_jobs_cause_no_busy_loop_and_leave_time_for_other_jobs():
     rerouter, times = Rerouter(), [number / 100 for number in range(6000)]
 

@@ -124,6 +124,7 @@ class Executor:
         self._overtimes: dict[str | None, tuple[tuple[Policy, int], tuple[float | None, Reason]]] = {}
         self._own_code = OwnCode(app)
         self.runner.on_load = self._on_load
+        self.runner.worker_started = setup.started
         self.runner.advise_unknown = lambda name: advise_unknown(name, app.tasks, find_other_apps(app))
 
     def find_async(self) -> str | None:

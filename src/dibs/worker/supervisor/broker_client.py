@@ -74,7 +74,7 @@ class BrokerClient:
         self._interrupted: list[tuple[Delivery, Note]] = []
         #: The number of outcomes of each kind. A snooze and a requeue without a run do not count.
         self.ended: Counter[type[Outcome]] = Counter()
-        #: Set by each outcome, unless the worker lacks the job's task. `IdleExit` clears it.
+        #: Set by each outcome, unless the worker lacks the job's task or a parameter. `IdleExit` clears it.
         self.has_ended_job = False
         #: Counts the stored outcomes if metrics are served.
         self.tally: OutcomeCounters | None = None
@@ -215,7 +215,7 @@ class BrokerClient:
         if type(outcome) is Done or unknown_since(delivery.message, outcome) is None:
             self.has_ended_job = True
         elif self.reconciling is not None:
-            outcome = self.reconciling.judge_unknown_task(delivery.message, outcome, self._rerouter)
+            outcome = self.reconciling.judge_unknown(delivery.message, outcome, self._rerouter)
         if type(outcome) is Dead:
             outcome = with_follow_ups(outcome, self.private_tasks.mark(delivery.message), self.faults.on_dead)
         if self.private_tasks.names:

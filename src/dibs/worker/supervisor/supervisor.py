@@ -561,6 +561,7 @@ class Supervisor:
             options.path,
             options.imports,
             options.max_memory,
+            started=self._snapshots.started,
         )
         try:
             if self._template is None:

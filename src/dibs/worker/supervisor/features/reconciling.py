@@ -12,11 +12,13 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from dibs.brokers.reconciling import MergeGuard, Reconciler, Standing, with_tasks
+from dibs.execution.unknown_arguments import UnknownArguments
 from dibs.execution.unknown_tasks import UnknownTasks
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Outcome, RetryIn
 from dibs.schedules.registrations import Registration
+from dibs.schedules.task_catalog import unpack_catalog
 from dibs.text.logformat import one_line
 from dibs.worker.frames import Ready, Revise, Revised, Superseded, TasksLoaded
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
@@ -56,6 +58,7 @@ class Reconciling:
         self._counts: Counter[str] = Counter()
         self._log_due = 0.0
         self._unknown_tasks = UnknownTasks(ready.unknown_task_limit)
+        self._unknown_arguments = UnknownArguments(ready.unknown_task_limit)
         #: The monotonic time at which `poll` must be called even without an event.
         self.due = math.inf
 
@@ -69,8 +72,14 @@ class Reconciling:
         """Whether this worker has no waiting jobs left to update."""
         return self._request is None and not self._to_find and self._reconciler.is_caught_up
 
-    def judge_unknown_task(self, message: Message, outcome: Outcome, rerouter: Rerouter) -> Outcome:
-        """Return the outcome to store for a job whose task this worker lacks. It may be passed on, or be buried."""
+    def judge_unknown(self, message: Message, outcome: Outcome, rerouter: Rerouter) -> Outcome:
+        """Return the outcome to store for a job with an unknown task or argument. It is passed on, or buried."""
+        if message.task in unpack_catalog(self._registration.catalog).tasks:
+            outcome = self._unknown_arguments.judge(message, outcome, now_ms())
+            if not isinstance(outcome, RetryIn):
+                return outcome
+            delay = rerouter.choose_delay(message.id, outcome.delay, time.monotonic(), is_sure=False)
+            return replace(outcome, delay=delay)
         is_served_elsewhere = message.queue in self._standing.elsewhere.get(message.task or "", ())
         if is_served_elsewhere and isinstance(outcome, RetryIn):
             return replace(outcome, delay=rerouter.choose_delay(message.id, outcome.delay, time.monotonic()))
