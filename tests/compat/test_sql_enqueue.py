@@ -22,6 +22,12 @@ app.task(name="plain", queue="mail")(echo)
 app.task(name="debounced", unique=Unique(by="page", debounce=0.001))(echo)
 app.task(name="ordered", limit=Limit("pages", ordered=True).by("page"), fair="page", tags="page")(echo)
 """
+MACHINE = """
+import os
+from dibs import Dibs, Limit
+app, host = Dibs(), os.environ["DIBS_TEST_VERSION"]
+app.task(name="label", queue=host, limit=Limit(host, ordered=True))(lambda: None)
+"""
 
 
 @pytest.mark.parametrize("release", ["0.4.0", "0.5.0", NEWEST])
@@ -45,6 +51,22 @@ def test_an_old_worker_runs_and_merges_jobs_from_sql(postgres_world, tmp_path, m
             until(lambda: world.sql("SELECT count(*) FROM dibs.dibs_states") == [(0,)])
             assert [read_job(connection, job_id)[1] for job_id in ids] == ["x" * 20_000, *"ccc"]
     assert world.sql("SELECT queue FROM dibs.dibs_jobs ORDER BY queue") == [("default",), ("mail",)]
+
+
+@pytest.mark.parametrize("release", [NEWEST])
+def test_a_call_gets_the_limit_of_its_queues_old_worker(postgres_world, tmp_path, release):
+    (tmp_path / "shop.py").write_text(MACHINE)
+    variables = {"DIBS_URL": postgres_world.url, "PYTHONPATH": str(tmp_path)}
+    old, new = (Version(name, tmp_path, variables, release) for name in ("old", "new"))
+
+    with old.worker("shop:app"), psycopg.connect(postgres_world.url, autocommit=True) as connection:
+        until(lambda: postgres_world.sql("SELECT count(*) FROM dibs.dibs_catalogs") == [(1,)])
+        new.python("-c", "import shop; shop.app.drain()")
+        for name in ("old", "new"):
+            enqueue(connection, "label", queue=name, delay=3600)
+
+    limits = postgres_world.sql("SELECT split_part(limit_key, ':', 1) FROM dibs.dibs_order ORDER BY position")
+    assert limits == [("old",), ("new",)]
 
 
 @pytest.mark.parametrize("release", ["0.5.0"])

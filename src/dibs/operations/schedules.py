@@ -198,7 +198,8 @@ class Schedules:
         return pack_catalog(with_sql_parts(self._catalog(tasks), tasks))
 
     def _catalog(self, tasks: Iterable[AnyTask]) -> Catalog:
-        return make_catalog(tasks, self._app.queue_names, is_complete=state_of(self._app).find_task is None)
+        state = state_of(self._app)
+        return make_catalog(tasks, state.queues.names | state.queues.families, is_complete=state.find_task is None)
 
     def _follow(self, definition: Definition) -> Definition:
         task = self._app.tasks.get(definition.template.task or "")

@@ -117,7 +117,7 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     """The tasks of an app by name."""
 
     tasks: dict[str, TaskEntry]
-    #: Every queue that the app names.
+    #: Every queue that the app names, and from version 0.7.0 on every family.
     queues: frozenset[str]
     #: False if `find_task` may load more.
     is_complete: bool

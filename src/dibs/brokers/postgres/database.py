@@ -15,8 +15,10 @@ from dibs.brokers.postgres.libpq import binding, login
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.postgres.statements.jobs import with_unlisted
-from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, StoreUnusable
+from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, StoreUnusable
+from dibs.model.diagnostics import OutdatedEnqueue
 from dibs.model.url import Address
+from dibs.text import notices
 from dibs.text.commands import command
 from dibs.version import VERSION
 
@@ -96,7 +98,7 @@ class Database:
         self._may_create = may_create
         self.location = url_options.location_of(address)
         self.timeout = min(timeout, _LONGEST_WAIT)
-        self._was_writable = False
+        self._was_writable = self._has_warned = False
         self.schema = url_options.schema_of(address)
         self.may_notify = address.options.get("notify") != "off"
         self.clock = ServerClock()
@@ -227,6 +229,7 @@ class Database:
                 )
             self._create(connection, "dibs must create its tables in the schema")
             missing = []
+        find_outdated = installer.ask_outdated(connection, self.schema)
         version, connection.installation = installer.read_meta(connection)
         if version != installer.SCHEMA_VERSION:
             advice = "Upgrade dibs." if version > installer.SCHEMA_VERSION else "Restore its table dibs_meta."
@@ -236,15 +239,38 @@ class Database:
             )
         if missing:
             self._create(connection, f"The upgrade to dibs {VERSION} adds to the schema")
+            find_outdated = installer.ask_outdated(connection, self.schema)
+        if (outdated := find_outdated()) and self._may_create and not self._has_warned:
+            self._update_enqueue(connection, outdated)
         self.installation = connection.installation
+
+    def _update_enqueue(self, connection: PostgresConnection, outdated: OutdatedEnqueue) -> None:
+        """Replace `dibs_enqueue`, or warn. Only calls from SQL need it."""
+        cause = "This session may not replace it."
+        if outdated.may_replace:
+            try:
+                installer.install(connection, self.schema, timeout=0)
+            except BrokerBusy:  # another installer is at work
+                return
+            except BrokerError as error:
+                if connection.is_closed:
+                    raise
+                cause = str(error)
+            else:
+                return
+        self._has_warned = True
+        notices.log(
+            f"The SQL function dibs_enqueue in the schema {self.schema!r} is that of an older version. {cause} If "
+            f"you enqueue from SQL, {outdated.who} must run the SQL from: {command('schema')}"
+        )
 
     def _create(self, connection: PostgresConnection, need: str) -> None:
         try:
             installer.install(connection, self.schema, timeout=self.timeout)
         except AccessRefused as error:
             raise AccessRefused(
-                f"{need} {self.schema!r}. {str(error).partition(errors.ROW_SECURITY)[0]}The schema's owner or an "
-                f"administrator must first run the SQL from: {command('schema')}"
+                f"{need} {self.schema!r}. {str(error).partition(errors.ROW_SECURITY)[0]}An administrator, or a "
+                f"role that owns the schema and its tables, must first run the SQL from: {command('schema')}"
             ) from error
 
 

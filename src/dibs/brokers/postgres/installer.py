@@ -2,7 +2,8 @@
 
 The schema is permanent: a release may only add objects and columns, so that old and new workers run together. A
 changed function gets a new version in its name. If nothing is missing, no right to create anything is needed.
-New objects get the owner and the rights of the older ones.
+New objects get the owner and the rights of the older ones. Only the public `dibs_enqueue` is replaced, so that it
+calls its newest version. No Python program needs that, so a role that may not do it goes on.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from __future__ import annotations
 import functools
 import re
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from importlib import resources
 
@@ -17,6 +19,7 @@ from dibs.brokers.postgres import rights, url_options
 from dibs.brokers.postgres.libpq.binding import dollar_quote, literal, qualify, quote
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.errors import AccessRefused, BrokerBusy, StoreGone
+from dibs.model.diagnostics import OutdatedEnqueue
 from dibs.model.url import Address
 from dibs.text import notices
 from dibs.text.commands import command
@@ -28,7 +31,7 @@ SCHEMA_VERSION = 1
 _FILES = (
     *("meta.sql", "jobs.sql", "tables.sql", "workers.sql", "gate.sql", "rates.sql", "turns.sql", "order.sql"),
     *("flows.sql", "errors.sql", "transitions.sql", "enqueueing.sql", "reconciling.sql", "pictures.sql"),
-    *("batches.sql", "public.sql", "sql_calls.sql", "requeueing.sql", "crowding.sql"),
+    *("batches.sql", "public.sql", "sql_calls.sql", "requeueing.sql", "crowding.sql", "sql_enqueue.sql"),
 )
 _STATEMENT = re.compile(r"(?s)(?:\s|--[^\n]*)*+((?:--[^\n]*|\$\$.*?\$\$|'[^']*'|[^;])++);")
 _CREATED = re.compile(r"CREATE (?:\w+ )+?(dibs_\w+)|ALTER TABLE (dibs_\w+)\s+ADD COLUMN (\w+)")
@@ -64,6 +67,33 @@ IF present IS NULL THEN
     present := '{{}}';
 END IF;
 """
+#: What `dibs_enqueue` must call, and a pattern of its older versions. That of a later release stays.
+_ENQUEUE, _OLDER_ENQUEUE = "dibs_enqueue_call_3", "dibs_enqueue_call_[12](?=[(])"
+# Served by the catalog's index of names. The application may have other functions of that name.
+_OUTDATED = """
+pg_proc JOIN pg_namespace n ON n.oid = pronamespace
+WHERE proname = 'dibs_enqueue' AND nspname = {schema} AND pg_get_function_sqlbody(pg_proc.oid) ~ '{older}'
+"""
+_WHO_REPLACES = """
+SELECT CASE WHEN has_schema_privilege(proowner, n.oid, 'CREATE') THEN pg_get_userbyid(proowner)::text END,
+       pg_has_role(proowner, 'USAGE') AND has_schema_privilege(n.oid, 'CREATE')
+           AND current_setting('transaction_read_only') = 'off'
+FROM {outdated}
+"""
+# The definition is edited, so it keeps what an administrator has set with ALTER.
+_REDIRECT = """
+DECLARE
+    outdated record;
+BEGIN
+    FOR outdated IN SELECT pg_get_functiondef(pg_proc.oid) AS definition, proowner::regrole AS owner FROM {outdated}
+    LOOP
+        EXECUTE regexp_replace(outdated.definition, '{older}', '{newest}', 'g');
+    END LOOP;
+EXCEPTION WHEN insufficient_privilege THEN
+    RAISE WARNING USING MESSAGE = 'dibs_enqueue stays that of an older version. A superuser, or its owner '
+        || outdated.owner || ' with CREATE on the schema, must run this SQL too.';
+END;
+"""
 _END = """
 PERFORM set_config('lock_timeout', own_lock_timeout, true), set_config('check_function_bodies', own_check, true);
 END
@@ -94,9 +124,16 @@ def tables() -> dict[str, str]:
 
 
 def missing(connection: PostgresConnection, schema: str) -> list[str]:
-    """Return the keys of `objects` that the database lacks, after "" if it lacks the schema itself."""
+    """Return the keys of `objects` that programs need and the database lacks, after "" if it lacks the schema."""
     (present,) = connection.execute_verbatim(f"SELECT {_present(schema)}").fetchone()
-    return ["", *objects()] if present is None else [name for name in objects() if name not in present]
+    needed = [name for name in objects() if name != _ENQUEUE]
+    return ["", *needed] if present is None else [name for name in needed if name not in present]
+
+
+def ask_outdated(connection: PostgresConnection, schema: str) -> Callable[[], OutdatedEnqueue | None]:
+    """Queue the question whether `dibs_enqueue` calls an older version. Return a function that reads the answer."""
+    rows = connection.execute_verbatim(_WHO_REPLACES.format(outdated=_outdated(schema)))
+    return lambda: next((OutdatedEnqueue(owner=owner, may_replace=may) for owner, may in rows), None)
 
 
 def read_meta(connection: PostgresConnection) -> tuple[int, str]:
@@ -157,11 +194,17 @@ def _script(schema: str, grants: str = "") -> str:
     """Return one statement, so that a frozen client holds no lock."""
     parts = [_BEGINNING.format(present=_present(schema), schema=quote(schema))]
     for name, statements in objects().items():
-        own = "".join(f"{qualify(statement, schema)};\n" for statement in statements)
+        wanted = statements[:1] if name == "dibs_enqueue_call_2" else statements  # `_REDIRECT` does the rest
+        own = "".join(f"{qualify(statement, schema)};\n" for statement in wanted)
         parts.append(f"IF '{name}' <> ALL (present) THEN\n{own}END IF;\n")
-    body = "\n".join([*parts, rights.inherit(schema, objects()), grants, _END])
+    redirect = _REDIRECT.format(outdated=_outdated(schema), older=_OLDER_ENQUEUE, newest=_ENQUEUE)
+    body = "\n".join([*parts, redirect, rights.inherit(schema, objects()), grants, _END])
     mark = dollar_quote(body)
     return f"DO {mark}{body}{mark}"
+
+
+def _outdated(schema: str) -> str:
+    return _OUTDATED.format(schema=literal(schema), older=_OLDER_ENQUEUE)
 
 
 def _present(schema: str) -> str:

@@ -179,6 +179,17 @@ def _schema(snapshot: DoctorSnapshot, server: PostgresDiagnostics) -> Iterator[F
             else "Producers and workers of this version cannot start without them.",
             mend=f"{snapshot.worker_command()}  # adds them" if server.may_install else by_administrator,
         )
+    elif outdated := server.outdated_enqueue:
+        yield Finding(
+            name="older-schema",
+            severity="warning",
+            what=f"The SQL function dibs_enqueue in the {name} is that of an older version.",
+            why="Its jobs can lack their order, fair turn and tags, or get the limit of another queue. Python "
+            "programs are not affected.",
+            mend=f"{snapshot.worker_command()}  # replaces it"
+            if outdated.may_replace
+            else f"{snapshot.command('schema', role=server.role)}  # prints the SQL for {outdated.who}",
+        )
 
 
 def _row_security(server: PostgresDiagnostics) -> Finding:

@@ -216,8 +216,8 @@ def test_the_settings_of_the_session_change_nothing(app, begin):
 
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
-@pytest.mark.parametrize(("task", "writes"), [("plain", 2), ("debounced", 3), ("ordered", 5)])
-def test_each_row_of_a_bulk_change_costs_the_same_work_and_no_lock(begin, level, task, writes):
+@pytest.mark.parametrize(("task", "reads", "writes"), [("plain", 1, 2), ("debounced", 1, 3), ("ordered", 2, 5)])
+def test_each_row_of_a_bulk_change_costs_the_same_work_and_no_lock(begin, level, task, reads, writes):
     connection = begin(level)
     connection.execute(MANY, [task, 100])
     before = connection.execute(WORK).fetchone()
@@ -225,5 +225,5 @@ def test_each_row_of_a_bulk_change_costs_the_same_work_and_no_lock(begin, level,
     connection.execute(MANY, [task, 1000])
 
     after = connection.execute(WORK).fetchone()
-    assert [last - first for first, last in zip(before, after, strict=True)] == [1000, 1000 * writes, 0]
+    assert [last - first for first, last in zip(before, after, strict=True)] == [1000 * reads, 1000 * writes, 0]
     assert connection.execute("SELECT count(DISTINCT xmin::text) FROM dibs.dibs_calls").fetchone() == (1,)

@@ -113,6 +113,7 @@ def _collect(
         has_tables=has_tables,
         missing=missing,
         may_install=may_install,
+        outdated_enqueue=installer.ask_outdated(connection, schema)() if has_tables else None,
         denials=denials,
         is_reader=is_reader,
         lacks_functions=lacks_functions,

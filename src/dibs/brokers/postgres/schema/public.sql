@@ -1,8 +1,8 @@
 -- The functions for triggers and for programs in other languages, at the end of this file. They store and read what
 -- Python does, and run with the caller's rights. tests/brokers/postgres/clients/test_sql_enqueue.py compares both.
--- sql_calls.sql has the present versions of dibs_unique_key_1 and dibs_enqueue_call_1.
+-- sql_calls.sql and sql_enqueue.sql have the present versions of dibs_unique_key_1 and dibs_enqueue_call_1.
 
--- The options of each task, from the worker that started last. consumer/task_rows.py writes them.
+-- The options of each task, and its limits in each queue. consumer/task_rows.py writes and describes them.
 CREATE TABLE dibs_tasks (
     started   bigint NOT NULL,            -- when that worker started
     namespace text COLLATE "C" NOT NULL,  -- with its dot
@@ -260,7 +260,7 @@ BEGIN
 END $$;
 
 -- These two signatures never change: a second one would make calls ambiguous. A new option goes into `options`.
--- A release that changes the behaviour adds a numbered function, and redirects the public one as sql_calls.sql does.
+-- A release that changes the behaviour adds a numbered function, to which installer.py redirects the public one.
 CREATE FUNCTION dibs_enqueue(task text, arguments jsonb DEFAULT '{}', options jsonb DEFAULT '{}') RETURNS text
 LANGUAGE sql RETURN dibs_enqueue_call_1(task, arguments, options);
 

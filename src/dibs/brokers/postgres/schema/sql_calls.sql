@@ -1,5 +1,5 @@
--- What dibs_enqueue does. It gives a call the keys and tags that Python would, from the parts that
--- operations/sql_parts.py has put into the task's entry. An assignment is cheaper than PERFORM.
+-- How dibs_enqueue gives a call the keys and tags that Python would, from the parts that operations/sql_parts.py has
+-- put into the task's entry. An assignment is cheaper than PERFORM. sql_enqueue.sql supersedes dibs_enqueue_call_2.
 
 -- Sends each warning once per transaction. Their number is bounded, because each names a registered task.
 CREATE FUNCTION dibs_warn_2(warning text) RETURNS void LANGUAGE plpgsql AS $$
@@ -270,8 +270,7 @@ BEGIN
     RETURN job_id;
 END $$;
 
--- Redirects the public function. Its definition is edited, so it keeps what an administrator has set with ALTER.
--- The application may have other functions of that name.
+-- Part of the released dibs_enqueue_call_2. installer.py skips it, because it fails for all but the function's owner.
 DO $$
 DECLARE
     definition text;

@@ -1,0 +1,113 @@
+-- What dibs_enqueue calls; installer.py redirects it here. sql_calls.sql has the functions for keys and tags.
+-- It differs from dibs_enqueue_call_2 only in that a call gets the limits of the workers of its own queue.
+CREATE FUNCTION dibs_enqueue_call_3(task text, arguments jsonb, options jsonb) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    now_ms bigint := floor(date_part('epoch', clock_timestamp()) * 1000);
+    stamp text := lpad(to_hex(now_ms), 12, '0');
+    job_id text := coalesce(  -- a UUID of version 7
+        options->>'id', left(stamp, 8) || '-' || right(stamp, 4) || '-7' || substr(gen_random_uuid()::text, 16));
+    prefix text := coalesce(nullif(options->>'namespace', '') || '.', '');
+    headers jsonb := coalesce(nullif(options->'headers', 'null'), '{}');
+    body bytea := convert_to('{"args":[],"kwargs":' || arguments::text || '}', 'UTF8');
+    entry jsonb;
+    limits jsonb;
+    keys jsonb;
+    queue text;
+    priority integer;
+    due bigint;
+    is_apart boolean;
+    made bigint;
+    ignored text;
+BEGIN
+    IF task IS NULL THEN
+        PERFORM dibs_refuse_1('the task is NULL. Pass its name.');
+    ELSIF jsonb_typeof(arguments) IS DISTINCT FROM 'object' THEN
+        PERFORM dibs_refuse_1(format(
+            'the arguments must be a JSON object with the names of the parameters, not %s.',
+            coalesce('a JSON ' || jsonb_typeof(arguments), 'NULL')));
+    ELSIF length(body) > 134217728 THEN
+        PERFORM dibs_refuse_1('the arguments have over 128 MiB. Store large data elsewhere and pass a reference.');
+    ELSIF options NOT IN ('{}', 'null') THEN
+        PERFORM dibs_check_options_1(options);
+    END IF;
+
+    SELECT known.entry INTO entry FROM dibs_tasks AS known WHERE known.namespace = prefix AND known.name = task;
+    IF NOT FOUND THEN
+        entry := '{}';
+        PERFORM dibs_check_name_1('task', task), dibs_warn_1(format(
+            'no worker has registered the task %s, so its job gets the default options. Check the name and the '
+            'namespace, or start a worker.', to_json(task)));
+    END IF;
+    queue := coalesce(options->>'queue', entry->>'queue', 'default');
+    IF entry ? 'named_queues' THEN  -- the task has a limit; see consumer/task_rows.py
+        SELECT known.entry INTO limits FROM dibs_tasks AS known
+        WHERE known.namespace = prefix || '#' || queue AND known.name = task;
+        IF FOUND THEN
+            entry := ((entry - 'limit_parts' - 'is_ordered') #- '{selection,limit}') || limits;
+        ELSIF NOT EXISTS (  -- as `family_of` in model/names.py
+            SELECT FROM jsonb_array_elements_text(entry->'named_queues') AS named
+            WHERE named = queue OR right(named, 1) = '*' AND starts_with(left(queue, -1), left(named, -1))
+        ) THEN
+            entry := (entry - 'limit_parts') #- '{selection,limit}';
+            PERFORM dibs_warn_2(format(
+                'this call of the task %s gets its limits and order only from a worker of its queue, because none '
+                'has registered the task. Check the queue, or start its worker.', to_json(task)));
+        END IF;
+    END IF;
+    queue := prefix || queue;
+    priority := coalesce(options->>'priority', entry->>'priority', '4')::numeric;
+    due := now_ms + round((options->>'delay')::numeric * 1000);
+
+    IF entry ? 'has_checkpoints' THEN
+        headers := headers || '{"dibs-checkpoint": "{}"}';
+    END IF;
+    IF entry ? 'selection' THEN
+        headers := dibs_add_keys_and_tags_1(left(prefix, -1), task, entry, arguments, headers);
+        keys := headers->'dibs-keys';
+    END IF;
+    IF keys ? 'debounce' THEN  -- as `start_debounce` in model/merging.py
+        headers := headers || jsonb_build_object(
+            'dibs-keys', keys || jsonb_build_object('called', now_ms, 'first_call', coalesce(due, now_ms)));
+        due := least(coalesce(due, now_ms) + (keys->'debounce')::bigint, now_ms + 34560000000);
+    END IF;
+    IF keys IS NOT NULL THEN  -- it is parked until a worker admits it to the gate
+        due := 32503680000000 + coalesce(due, 0);
+    END IF;
+
+    IF options->>'id' IS NOT NULL AND dibs_is_taken_1(job_id) THEN
+        RETURN NULL;
+    END IF;
+    is_apart := length(body) > 16384 AND NOT entry ? 'is_private';
+    INSERT INTO dibs_calls (id, enqueued, expires, private, task, content_type, headers, body)
+    VALUES (
+        job_id, now_ms, now_ms + (entry->'expires')::bigint, (entry ? 'is_private')::integer, task, 'application/json',
+        nullif(headers, '{}'), CASE WHEN is_apart THEN '' ELSE body END)
+    ON CONFLICT (id) DO NOTHING RETURNING seq INTO made;
+    IF made IS NULL THEN
+        RETURN NULL;
+    END IF;
+    INSERT INTO dibs_states (seq, queue, priority, lane, keep, state, due)
+    VALUES (
+        made, queue, priority, dibs_lane_1(priority), coalesce(entry->>'keep', '86400')::numeric * 1000,
+        CASE WHEN due > now_ms THEN 1 ELSE 0 END, due);
+    IF is_apart THEN
+        INSERT INTO dibs_bodies (job, body) VALUES (job_id, body);
+    END IF;
+    IF keys IS NOT NULL THEN
+        INSERT INTO dibs_waiting (place, of_queue, rank, not_before, line) VALUES (made, queue, 0, 0, '!');
+    END IF;
+    IF keys ? 'is_ordered' THEN
+        INSERT INTO dibs_order (limit_key, position, job)
+        VALUES ((keys->>'limit') || ':' || (keys->>'by'), made, job_id) ON CONFLICT DO NOTHING;
+    END IF;
+    IF headers ? 'dibs-tags' AND NOT entry ? 'is_private' THEN
+        INSERT INTO dibs_tags (job, name, text)
+        SELECT job_id, key, convert_to(value, 'UTF8') FROM jsonb_each_text(headers->'dibs-tags');
+    END IF;
+    IF options->'notify' IS DISTINCT FROM 'false' THEN
+        -- A queue that dibs_wake_2 has listed needs no new count of locks.
+        ignored := CASE WHEN queue = ANY (nullif(current_setting('dibs.woken', true), '')::text[])
+                        THEN dibs_wake_1(queue) ELSE dibs_wake_2(queue) END;
+    END IF;
+    RETURN job_id;
+END $$;

@@ -1,0 +1,111 @@
+"""A call from SQL gets the limits of the workers of its own queue."""
+
+from contextlib import ExitStack, closing
+
+import psycopg
+import pytest
+
+from dibs import Dibs, Done, Limit
+from dibs.model.message import now_ms
+from dibs.schedules.registrations import Registration
+from tests.support.sql_calls import enqueue, warnings_of
+
+SHARED = Limit("printers", ordered=True)
+
+
+def label(text: str) -> str:
+    return text
+
+
+class Fleet:
+    def __init__(self, world, stack):
+        self._world, self._stack, self._started = world, stack, now_ms() - 60_000
+        self.connection = stack.enter_context(psycopg.connect(world.url, autocommit=True))
+        self.warnings = warnings_of(self.connection)
+
+    def app(self, queue, limit, *declared, namespace=""):
+        app = self._stack.enter_context(closing(Dibs(self._world.url, namespace=namespace)))
+        app.task(name="label", queue=queue, limit=limit, fair="text", tags="text")(label)
+        for name in declared:
+            app.queue(name)
+        return app
+
+    def start(self, app, queue):
+        """Start a worker of one queue, and stop it again."""
+        self._started += 1
+        registration = Registration(started=self._started, queues=(queue,), catalog=app.schedules._pack_catalog())
+        with closing(app.broker.consume([queue], limit=1)) as consumer:
+            consumer.reconcile(registration)
+        return app
+
+    def call(self, text="x", **options):
+        return enqueue(self.connection, "label", {"text": text}, **options)
+
+    def limit_of(self, **options):
+        """Make a call, and return the name of its limit. It has its turn and its tag in any case."""
+        job_id = self.call(**options)
+        ((headers,),) = self._world.sql("SELECT headers::jsonb FROM dibs.dibs_calls WHERE id = %s", [job_id])
+        keys = headers["dibs-keys"]
+        assert (keys["fair_label"], headers["dibs-tags"]) == ('text="x"', {"text": "x"})
+        return None if keys["limit"] == "(fair turns)" else keys["limit"]
+
+
+@pytest.fixture
+def fleet(postgres_world):
+    with ExitStack() as stack:
+        yield Fleet(postgres_world, stack)
+
+
+def results(app):
+    return b"".join(outcome.result for outcome in app.drain() if isinstance(outcome, Done)).replace(b'"', b"")
+
+
+def test_a_machine_does_not_wait_for_the_order_of_one_that_is_off(fleet):
+    a, b = (fleet.start(fleet.app(host, Limit(host, ordered=True)), host) for host in "ab")
+
+    for text, queue, priority in (("1", "a", 0), ("2", "b", 0), ("3", "b", 9), ("4", "a", 9)):
+        fleet.call(text, queue=queue, priority=priority)
+
+    assert (results(b), results(a), fleet.warnings) == (b"23", b"14", [])
+
+
+@pytest.mark.parametrize("namespace", ["", "shop"])
+def test_each_queue_has_the_limit_of_its_last_worker(fleet, namespace):
+    for queue, limit in (("a", "old"), ("a", "a"), ("free", "old"), ("free", None), ("web", "web")):
+        app = fleet.app("a", limit and Limit(limit, rate=1), "free", "web", namespace=namespace)
+        fleet.start(app, queue)
+
+    limits = [fleet.limit_of(queue=queue, namespace=namespace) for queue in (None, "a", "free", "web")]
+
+    assert (limits, fleet.warnings) == (["a", "a", None, "web"], [])
+
+
+def test_a_declared_queue_needs_no_worker_for_its_limit(fleet):
+    fleet.start(fleet.app("b", SHARED, "bulk", "tenant-*"), "b")
+
+    assert [fleet.limit_of(queue=queue) for queue in ("bulk", "tenant-7")] == ["printers"] * 2
+    assert fleet.warnings == []
+
+
+def test_an_unknown_queue_gets_a_warning_and_its_order_from_its_first_worker(fleet, caplog):
+    a = fleet.app("a", SHARED)
+    fleet.app("b", SHARED).drain()
+
+    first = fleet.call("y", queue="a", delay=3600)
+    assert fleet.limit_of(queue="a", priority=9) is None
+
+    assert ["start its worker" in warning for warning in fleet.warnings] == [True, True]
+    with caplog.at_level("INFO", "dibs"):
+        assert results(a) == b""
+    assert "limit starts no job until the waiting jobs are in order" in caplog.text
+    a.control.retry(first)
+    assert results(a) == b"yx"
+
+
+def test_an_invalid_call_uses_no_start_of_a_rate(fleet):
+    app = fleet.start(fleet.app("a", Limit("hourly", rate=1, per=3600)), "a")
+
+    enqueue(fleet.connection, "label", {"text": "x", "unknown": 1})
+    fleet.call("x")
+
+    assert results(app) == b"x"
