@@ -1,14 +1,13 @@
 """A value that pydantic restores as another member of its union is reported, with advice that works."""
 
 import datetime as dt
-import enum
 import uuid
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import pytest
-from pydantic import UUID4, BaseModel, BeforeValidator, EmailStr, Field, RootModel, create_model
+from pydantic import BaseModel, BeforeValidator, EmailStr, Field, RootModel, create_model
 
 from dibs import BadArguments, BadTask, Checkpoint, Dibs, Ended, ResultNotKept, Secret
 from tests.support.secret_keys import OLD
@@ -78,7 +77,6 @@ def after_a_visit(user):
 
 Account = create_model("Account", user=(Buyer | User, ...))
 Report = create_model("Report", row_count=(int, Field(alias="rowCount")), detail=(Any, None))
-Level = enum.IntEnum("Level", "LOW")
 USER, REPORT, DAY = User(name="a", city="b"), Report(rowCount=1), dt.date(2020, 1, 1)
 BUYER, AS_DICT = Buyer(name="a", city="b"), {"rowCount": 1, "detail": None}
 ByText, ById = create_model("ByText", id=(str, ...)), create_model("ById", id=(uuid.UUID, ...))
@@ -169,16 +167,6 @@ def test_a_result_that_has_lost_nothing_is_returned_and_logged(app, caplog, hint
 def test_a_subclass_or_a_dict_that_has_lost_something_is_an_error(app, hint, value):
     with pytest.raises(ResultNotKept, match=ADVICE):
         finish(app, giving(app, hint, value).enqueue())
-
-
-@pytest.mark.parametrize(
-    ("hint", "value"),
-    [(UUID4 | str, str(uuid.UUID(int=1, version=4))), (Page[Level | int], Page[Level | int](items=[Level.LOW]))],
-)
-def test_a_text_or_number_that_becomes_another_member_is_only_logged(app, caplog, hint, value):
-    finish(app, taking(app, hint).enqueue(value))
-
-    assert ADVICE in caplog.text
 
 
 def test_every_broker_tells_the_caller_of_a_wrong_class(shared_world):

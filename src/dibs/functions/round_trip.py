@@ -71,12 +71,6 @@ class ChangeReporter:
         changes = _Comparison(self._with_pydantic.get(name)).run(sent, received, self._shapes[name])
         return self._describe(name, changes) if changes else None
 
-    def is_minor(self, name: str, sent: Any, received: Any) -> bool:
-        """Tell whether the only changes are texts and numbers that become another member of their union."""
-        comparison = _Comparison(self._with_pydantic.get(name))
-        changes = comparison.run(sent, received, self._shapes[name])
-        return len(changes) == sum(isinstance(value, str | int | float) for value, _ in comparison.swaps.values())
-
     def describe_result(self, name: str, sent: Any, received: Any) -> tuple[str | None, str | None]:
         """Return the text of `describe_new`, and each time that of a harmful swap between members of a union."""
         comparison = _Comparison(self._with_pydantic.get(name))

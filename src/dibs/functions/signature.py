@@ -336,8 +336,7 @@ class Signature:
 
     def _warn_of_change(self, name: str, sent: Any, arriving: Any, *, may_warn: bool = True) -> None:
         if text := self._changes.describe_new(name, sent, arriving):
-            warns = may_warn and not self._changes.is_minor(name, sent, arriving)
-            (notices.warn if warns else notices.log)(f"Parameter {name!r} of task {self._name}: {text}")
+            (notices.warn if may_warn else notices.log)(f"Parameter {name!r} of task {self._name}: {text}")
 
     def _check_result_annotation(self) -> None:
         """Warn before the first job if its result could not be read afterwards."""
