@@ -142,8 +142,6 @@ def _pair_parts(sent: Any, read: Any) -> list[tuple[str, Any, Any]] | None:
     if (fields := _fields(sent)) is not None:
         if (others := _fields(read)) is not None:
             extras = getattr(sent, "__pydantic_extra__", None) or {}  # their names are data
-            if type(sent) in type(read).__mro__[1:] and fields.items() <= others.items():
-                return []  # a subclass has only added its defaults
             return [("" if name in extras else f".{name}", fields.get(name), others[name]) for name in others]
         sent = sent.model_dump() if hasattr(sent, "model_dump") else fields
     if not isinstance(read, _CONTAINERS) or not isinstance(sent, _CONTAINERS):
