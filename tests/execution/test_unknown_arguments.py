@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from dibs import Dead, Dibs, Message, RetryIn
 from dibs.app import make_runner
 from dibs.execution.unknown_arguments import UnknownArguments
-from dibs.model.keys import KEYS, Keys, to_header
+from dibs.model.keys import KEYS, Keys, read_keys, to_header
 from dibs.model.message import new_id, now_ms
 
 STARTED = 1_700_000_000_500
@@ -82,6 +82,32 @@ def test_a_wrong_or_missing_argument_is_dead_at_once(runner, body):
     outcome = runner.begin(call(body))
 
     assert (outcome.reason, "older" in outcome.error) == ("bad-arguments", False)
+
+
+@pytest.mark.parametrize(
+    ("keys", "since", "is_kept"),
+    [
+        ({}, None, False),
+        ({}, now_ms() + 10**9, True),
+        ({"unique_label": "key=7"}, None, True),
+        ({"debounce": 5, "max_wait": 50}, None, True),
+        ({"is_member": True}, None, True),
+    ],
+    ids=["derived", "added again", "own", "debounced", "member"],
+)
+def test_the_job_gives_up_only_a_key_that_would_merge_valid_calls_and_comes_back(runner, keys, since, is_kept):
+    header = to_header(Keys(**{"unique": "a" * 32, "by": "b" * 32, "unique_label": "address=7", "limit": "l"} | keys))
+
+    again = read_keys(runner.begin(call(headers={KEYS: header}, unknown_since=since)).message.headers)
+
+    assert (bool(again.unique), again.limit) == (is_kept, "l")
+
+
+def test_the_job_of_a_schedule_dies_before_the_next_tick(runner):
+    tick = call(headers={"dibs-tick-distance": 60_000})
+
+    assert isinstance(runner.begin(tick), RetryIn)
+    assert runner.begin(replace(tick, unknown_since=now_ms() - 30_000)).reason == "bad-arguments"
 
 
 def test_a_drain_passes_nothing_on():

@@ -18,17 +18,25 @@ app = Dibs(namespace=os.environ["SPACE"], unknown_task_limit=float(os.environ["L
 @app.task(name="welcome")
 def welcome(address): return "old"
 
+app.task(name="once", unique="address")(lambda address: "old")
+
 if os.environ["CODE"] == "new":
     app = Dibs(namespace=app.namespace)
     app.task(name="welcome")(lambda address, language="en": language)
+    app.task(name="once", unique="address")(lambda address, language="en": language)
 """
 on_postgres = pytest.mark.parametrize("shared_world", ["postgres"], indirect=True)
 
 
 @pytest.fixture
-def welcome(shared_world):
-    with closing(Dibs(shared_world.url, namespace=getattr(shared_world, "namespace", ""))) as app:
-        yield app.task(name="welcome")(lambda address, language="en": language)
+def app(shared_world):
+    with closing(Dibs(shared_world.url, namespace=getattr(shared_world, "namespace", ""))) as made:
+        yield made
+
+
+@pytest.fixture
+def welcome(app):
+    return app.task(name="welcome")(lambda address, language="en": language)
 
 
 @pytest.fixture
@@ -56,17 +64,28 @@ def test_an_old_worker_passes_a_job_with_a_new_parameter_on(welcome, start):
     assert [job.info().attempt for job in jobs] == [1, 1]
 
 
+def test_a_valid_call_is_not_merged_into_a_job_that_is_passed_on(app, start):
+    once = app.task(name="once", unique="address")(lambda address, language="en": language)
+    old = start("old")
+    newer = once.enqueue("ada", language="de")
+    until(lambda: old.log.count(f"job={newer.id}") >= 2)  # the first requeue is stored
+
+    assert once.enqueue("ada").result(TIMEOUT) == "old"
+
+    start("new")
+    assert newer.result(TIMEOUT) == "de"
+
+
 @on_postgres
-def test_an_unknown_argument_from_sql_or_from_before_the_worker_is_dead_at_once(shared_world, welcome, start):
+def test_an_unknown_argument_from_sql_or_from_before_the_worker_is_dead_at_once(shared_world, app, welcome, start):
     earlier = welcome.enqueue("ada", language="de")
     start("old")
     with shared_world.connect() as connection:
         from_sql = enqueue(connection, "welcome", {"address": "ada", "language": "de"})
 
-    with closing(Dibs(shared_world.url)) as app:
-        for job_id in (earlier.id, from_sql):
-            with pytest.raises(JobFailed, match="bad-arguments"):
-                app.job(job_id).result(TIMEOUT)
+    for job_id in (earlier.id, from_sql):
+        with pytest.raises(JobFailed, match="bad-arguments"):
+            app.job(job_id).result(TIMEOUT)
 
 
 @pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)

@@ -19,7 +19,7 @@ from dibs.execution.hooks import Hooks, blame, name_of
 from dibs.execution.reconciling import revise, revise_delivered, revise_pending
 from dibs.execution.run import Call
 from dibs.execution.unfinished_work import DecoratedBody
-from dibs.execution.unknown_arguments import may_be_newer
+from dibs.execution.unknown_arguments import longest_wait, may_be_newer, without_derived_key
 from dibs.flows.deadlocks import FindRule, find_deadlock
 from dibs.functions.listener import Listener
 from dibs.model.body import Unreadable
@@ -265,25 +265,28 @@ class Runner:
         text = (
             f"Job {message.id} names task {name!r}, which is not registered in any worker that received it. {advice}"
         )
-        return self._pass_on(message, Dead("unknown-task", clip_error(text)))
+        return _pass_on(message, Dead("unknown-task", clip_error(text)), self._unknown_task_limit)
 
     def _refuse_arguments(self, message: Message, task: AnyTask, error: str) -> Outcome:
         if self.worker_started is None or not task.signature.lacks_parameter(message):
             return Dead("bad-arguments", clip_error(error))
         advice = "The worker may also be older than the job's caller; then restart it with the new code."
         dead = Dead("bad-arguments", clip_error(f"{error} {advice}"))
-        return self._pass_on(message, dead) if may_be_newer(message, self.worker_started) else dead
-
-    def _pass_on(self, message: Message, dead: Dead) -> Outcome:
-        """Requeue a job for a while before it dies: during a rolling deployment, another worker can run it."""
-        now = now_ms()
-        since = min(message.unknown_since or now, now)  # another program may have set a time in the future
-        waited = (now - since) / 1000
-        if waited >= self._unknown_task_limit:
+        if not may_be_newer(message, self.worker_started):
             return dead
-        shortest, longest = _UNKNOWN_WAITS
-        delay = min(max(waited / 2, shortest), longest, self._unknown_task_limit)
-        return RetryIn(delay, msgspec.structs.replace(message, unknown_since=since, error=dead.error, due=None))
+        return _pass_on(without_derived_key(message), dead, longest_wait(message, self._unknown_task_limit))
+
+
+def _pass_on(message: Message, dead: Dead, limit: float) -> Outcome:
+    """Requeue a job for `limit` seconds before it dies: during a rolling deployment, another worker can run it."""
+    now = now_ms()
+    since = min(message.unknown_since or now, now)  # another program may have set a time in the future
+    waited = (now - since) / 1000
+    if waited >= limit:
+        return dead
+    shortest, longest = _UNKNOWN_WAITS
+    delay = min(max(waited / 2, shortest), longest, limit)
+    return RetryIn(delay, msgspec.structs.replace(message, unknown_since=since, error=dead.error, due=None))
 
 
 def _too_late(message: Message) -> Dead | None:

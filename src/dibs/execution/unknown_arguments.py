@@ -7,7 +7,10 @@ from __future__ import annotations
 
 import re
 
-from dibs.model.keys import read_keys
+from msgspec.structs import replace
+
+from dibs.model.headers import TICK_DISTANCE
+from dibs.model.keys import Keys, read_keys, replace_keys
 from dibs.model.message import Message, enqueue_time
 from dibs.outcome import Dead, Outcome, RetryIn
 
@@ -24,6 +27,26 @@ def may_be_newer(message: Message, started: int) -> bool:
         return False
     enqueued = enqueue_time(message)
     return enqueued is not None and round(enqueued.timestamp() * 1000) >= started
+
+
+def longest_wait(message: Message, limit: float) -> float:
+    """Return the seconds for which a job may be passed on. That of a schedule must not make the next tick skip."""
+    distance = message.headers.get(TICK_DISTANCE)
+    return min(limit, distance / 2000) if type(distance) is int and distance > 0 else limit
+
+
+def without_derived_key(message: Message) -> Message:
+    """Return the job without the unique key of its task, or valid calls would be merged into it and die with it.
+
+    A worker that accepts the arguments adds the key again, and the job then keeps it. No worker could add one from
+    `using(key=...)`. A debounced job takes the arguments of a later call, and no call is merged into a flow's member.
+    """
+    keys = read_keys(message.headers)
+    if keys is None or not keys.unique or message.unknown_since is not None:
+        return message
+    if keys.has_own_key or keys.debounce or keys.is_member:
+        return message
+    return replace_keys(message, replace(keys.with_unique_of(Keys()), follows=""))
 
 
 class UnknownArguments:

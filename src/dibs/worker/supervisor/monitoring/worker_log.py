@@ -38,9 +38,10 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
                     "job is suspected of a crash and will run alone job=%s task=%s queue=%s",
                     *fields[:3],
                 )
-        case RetryIn(message=again, run=None) if (
-            again.headers != message.headers and again.crashes == message.crashes
-        ):
+        case RetryIn(message=again, run=None) if again.headers != message.headers and (
+            again.crashes,
+            again.error,
+        ) == (message.crashes, message.error):
             pass  # requeued only to store its tags, keys or checkpoints
         case RetryIn() | Dead():
             entry = describe(message, outcome)
