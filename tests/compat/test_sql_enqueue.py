@@ -54,10 +54,13 @@ def test_an_old_worker_runs_and_merges_jobs_from_sql(postgres_world, tmp_path, m
 
 
 @pytest.mark.parametrize("release", [NEWEST])
-def test_a_call_gets_the_limit_of_its_queues_old_worker(postgres_world, tmp_path, release):
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+def test_a_call_gets_the_limit_of_its_queues_old_worker(postgres_world, tmp_path, release, is_rolled_back):
     (tmp_path / "shop.py").write_text(MACHINE)
     variables = {"DIBS_URL": postgres_world.url, "PYTHONPATH": str(tmp_path)}
     old, new = (Version(name, tmp_path, variables, release) for name in ("old", "new"))
+    if is_rolled_back:
+        new.python("-c", "import dibs; a = dibs.Dibs(); a.task(name='label', queue='old')(lambda: 0); a.drain()")
 
     with old.worker("shop:app"), psycopg.connect(postgres_world.url, autocommit=True) as connection:
         until(lambda: postgres_world.sql("SELECT count(*) FROM dibs.dibs_catalogs") == [(1,)])

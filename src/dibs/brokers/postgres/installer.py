@@ -94,6 +94,24 @@ EXCEPTION WHEN insufficient_privilege THEN
         || outdated.owner || ' with CREATE on the schema, must run this SQL too.';
 END;
 """
+# A trigger's role may have EXECUTE on only the functions that its calls have needed so far.
+_GRANT_TO_CALLERS = """
+DECLARE
+    change text;
+BEGIN
+    FOR change IN
+        SELECT 'GRANT EXECUTE ON FUNCTION ' || needed.oid::regprocedure || ' TO '
+               || CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+        FROM pg_proc AS older, aclexplode(older.proacl), pg_proc AS needed
+        WHERE '{newest}' <> ALL (present) AND older.proname = 'dibs_enqueue_call_2'
+          AND older.pronamespace = {schema}::regnamespace AND needed.pronamespace = older.pronamespace
+          AND needed.proname IN ('{newest}', 'dibs_warn_2') AND pg_has_role(needed.proowner, 'USAGE')
+          AND NOT has_function_privilege(grantee, needed.oid, 'EXECUTE')
+    LOOP
+        EXECUTE change;
+    END LOOP;
+END;
+"""
 _END = """
 PERFORM set_config('lock_timeout', own_lock_timeout, true), set_config('check_function_bodies', own_check, true);
 END
@@ -198,7 +216,8 @@ def _script(schema: str, grants: str = "") -> str:
         own = "".join(f"{qualify(statement, schema)};\n" for statement in wanted)
         parts.append(f"IF '{name}' <> ALL (present) THEN\n{own}END IF;\n")
     redirect = _REDIRECT.format(outdated=_outdated(schema), older=_OLDER_ENQUEUE, newest=_ENQUEUE)
-    body = "\n".join([*parts, redirect, rights.inherit(schema, objects()), grants, _END])
+    of_callers = _GRANT_TO_CALLERS.format(schema=literal(quote(schema)), newest=_ENQUEUE)
+    body = "\n".join([*parts, redirect, rights.inherit(schema, objects()), of_callers, grants, _END])
     mark = dollar_quote(body)
     return f"DO {mark}{body}{mark}"
 

@@ -45,6 +45,21 @@ def test_the_next_program_repairs_the_function_of_an_older_backup(world, caplog)
     assert "older-schema" not in found(look(world.url))
 
 
+def test_a_role_that_could_call_the_older_function_can_call_the_new_one(world):
+    with world.node.role() as user:
+        role = user.partition(":")[0]
+        world.sql(AS_0_6 + "REVOKE EXECUTE ON ALL FUNCTIONS IN SCHEMA dibs FROM PUBLIC")
+        world.sql(f"GRANT EXECUTE ON FUNCTION dibs.dibs_enqueue_call_2 TO {role}")
+
+        run_one_job(world.open())
+
+        allowed = (
+            "SELECT proname FROM pg_proc WHERE proname ~ '^dibs_' AND has_function_privilege(%s, oid, 'EXECUTE')"
+        )
+        expected = [("dibs_enqueue_call_2",), ("dibs_enqueue_call_3",), ("dibs_warn_2",)]
+        assert sorted(world.sql(allowed, [role])) == expected
+
+
 def test_the_function_of_a_later_release_stays(world):
     world.sql("CREATE FUNCTION dibs.dibs_enqueue_call_4(text, jsonb, jsonb) RETURNS text RETURN ''")
     world.sql(REDIRECT.format(4) + "DROP FUNCTION dibs.dibs_enqueue_1")

@@ -27,12 +27,14 @@ _LOG = logging.getLogger("dibs.postgres")
 
 # Served by the primary key.
 _READ = "SELECT namespace, name, CAST(entry AS text) FROM dibs_tasks WHERE namespace = ANY(?) AND name = ANY(?)"
-# The newest worker of each queue that has no rows, which is of an older version. Served by the primary keys.
+# The newest worker of each queue that has no rows since its start, as one of an older version. Served by the
+# primary keys.
 _WITHOUT_ROWS = """
-SELECT DISTINCT ON (queue) queue, member
-FROM dibs_workers JOIN dibs_catalogs AS known ON worker = id,
+SELECT DISTINCT ON (queue) queue, started, member
+FROM dibs_workers AS other JOIN dibs_catalogs AS known ON worker = id,
      json_array_elements_text(CAST(queues AS json)) AS whole, substr(whole, length(?1) + 1) AS queue
-WHERE known.namespace = ?1 AND (SELECT true FROM dibs_tasks WHERE namespace = ?1 || '#' || queue LIMIT 1) IS NULL
+WHERE known.namespace = ?1 AND (
+    SELECT true FROM dibs_tasks WHERE namespace = ?1 || '#' || queue AND started >= other.started LIMIT 1) IS NULL
 ORDER BY queue, started DESC
 """
 # Served by the primary key. Workers lock the rows in one order, so they cannot deadlock. Most rows only say that a
@@ -68,10 +70,10 @@ def write(session: PostgresSession, prefix: str, registration: Registration) -> 
             # New calls must not overtake the waiting ones.
             passes.forget(session, prefix, _find_unordered(session, prefix, registration))
             if any(task.limit_parts for task in catalog.tasks.values()):
-                for queue, member in session.connection.execute(_WITHOUT_ROWS, (prefix,)):
+                for queue, since, member in session.connection.execute(_WITHOUT_ROWS, (prefix,)):
                     if queue not in registration.queues:
                         other = unpack_catalog(msgspec.json.decode(member, type=Registration).catalog)
-                        rows += _rows_of_queue(0, f"{prefix}#{queue}", other)
+                        rows += _rows_of_queue(since, f"{prefix}#{queue}", other)
             session.connection.execute(_WRITE, (msgspec.json.encode(rows).decode(),))
     except BrokerError as error:
         if session.connection.is_closed:
