@@ -84,7 +84,7 @@ SYSTEMS = (
     *(
         each
         for system in (_SQLITE, _POSTGRESQL, _RABBITMQ)
-        for each in (system, *(_released(system, version) for version in ("0.3.0", "0.4.0", "0.5.0")))
+        for each in (system, *(_released(system, version) for version in ("0.3.0", "0.4.0", "0.5.0", "0.6.0")))
     ),
     dataclasses.replace(
         _POSTGRESQL,
