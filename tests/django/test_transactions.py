@@ -65,7 +65,7 @@ def test_each_method_of_a_broker_is_deferred_or_need_not_be():
     methods = {name: each for name, each in vars(Broker).items() if inspect.isfunction(each) and name[0] != "_"}
     deferred = methods.keys() & vars(DeferredBroker).keys()
 
-    reads = {"dead", "dead_causes", "check_storage", "examine"}
+    reads = {"dead", "dead_causes", "check_storage", "examine", "unattended_jobs"}
     assert methods.keys() - deferred == {*reads, "declare", "send_in", "consume", "claim_dead_scan", "close"}
     for name in deferred:
         assert inspect.signature(getattr(DeferredBroker, name)) == inspect.signature(methods[name])

@@ -74,7 +74,7 @@ class Project:
 
     def worker(self, *options, **env):
         arguments = ("jobs:app", "-p", "1", *self._options, *options)
-        return Worker(*arguments, directory=self.folder / "logs", env={"DIBS_URL": "", **env}, cwd=self.folder)
+        return Worker(*arguments, directory=self.folder / "logs", env=env, cwd=self.folder)
 
     def burst(self, *options, **env):
         """Run what is ready and return the worker's log."""
