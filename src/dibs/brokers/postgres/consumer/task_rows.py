@@ -67,8 +67,7 @@ def write(session: PostgresSession, prefix: str, registration: Registration) -> 
         rows += _rows_of_queue(started, f"{prefix}#{queue}", catalog)
     try:
         with session.write():
-            # New calls must not overtake the waiting ones.
-            passes.forget(session, prefix, _find_unordered(session, prefix, registration))
+            _repeat_passes(session, prefix, registration)
             if any(task.limit_parts for task in catalog.tasks.values()):
                 for queue, since, member in session.connection.execute(_WITHOUT_ROWS, (prefix,)):
                     if queue not in registration.queues:
@@ -95,15 +94,15 @@ def _rows_of_queue(started: int, place: str, catalog: Catalog) -> Iterator[_Row]
             yield _Row(started, place, name, {})
 
 
-def _find_unordered(session: PostgresSession, prefix: str, registration: Registration) -> set[str]:
-    """Return the ordered tasks whose calls may have got no place in this worker's order."""
+def _repeat_passes(session: PostgresSession, prefix: str, registration: Registration) -> None:
+    """Have the waiting calls read again that may have no place in this worker's order, or new ones overtake them."""
     ordered = {name: task for name, task in unpack_catalog(registration.catalog).tasks.items() if task.is_ordered}
     if not ordered:
-        return set()
+        return
     places = {queue: f"{prefix}#{queue}" for queue in registration.queues}
     found = session.connection.execute(_READ, ([prefix, *places.values()], list(ordered)))
     stored = {(place, name): msgspec.json.decode(entry) for place, name, entry in found}
-    unordered = set[str]()
+    everywhere, in_queues = list[str](), list[tuple[str, str]]()
     for name, task in ordered.items():
         entry = stored.get((prefix, name), {})
         if "named_queues" in entry:
@@ -111,10 +110,11 @@ def _find_unordered(session: PostgresSession, prefix: str, registration: Registr
             for queue, place in places.items():
                 default = entry if queue in named or family_of(queue, named) else {}
                 if _order_of(stored.get((place, name), default)) != own:
-                    unordered.add(name)
+                    in_queues.append((name, queue))
         elif "is_ordered" in entry and "limit_parts" not in entry:  # version 0.5.0 has registered it
-            unordered.add(name)
-    return unordered
+            everywhere.append(name)
+    passes.forget(session, prefix, everywhere)
+    passes.forget_queues(session, prefix, in_queues)
 
 
 def _order_of(entry: _Entry) -> object:

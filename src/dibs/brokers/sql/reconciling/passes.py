@@ -182,6 +182,13 @@ def forget(session: Session, prefix: str, tasks: Collection[str]) -> None:
         store(session.connection, prefix, read(session.connection, prefix), {task: {} for task in tasks})
 
 
+def forget_queues(session: Session, prefix: str, pairs: Collection[tuple[str, str]]) -> None:
+    """Do as `forget` for one queue of each task. The passes of its other queues go on."""
+    if pairs:
+        lock(session, prefix)
+        session.connection.executemany(_STORE, [(_place(prefix, queue), task, *_UNKNOWN) for task, queue in pairs])
+
+
 def leave_out(connection: Connection, prefix: str, pairs: Iterable[tuple[str, str]]) -> None:
     """Record that the common row of each task does not stand for the queue, which will need a pass of its own."""
     if rows := [(_place(prefix, queue), task, *_UNKNOWN) for task, queue in pairs]:
