@@ -125,4 +125,4 @@ def test_an_empty_variable_is_logged_once_if_the_app_names_no_broker(project):
         "from dibs import Dibs\napp = Dibs()\napp.task(name='work')(lambda: None)"
     )
 
-    assert project.burst("-p", "2").count("DIBS_URL is set but empty") == 1
+    assert project.burst("-p", "2", DIBS_URL="").count("DIBS_URL is set but empty") == 1
