@@ -40,6 +40,17 @@ def test_only_a_gated_job_takes_the_queue_in_which_it_ran():
     assert (plain.queue, gated.queue) == ("a", "b")
 
 
+def test_of_two_snoozes_in_one_millisecond_the_second_decides():
+    snoozes = [ended("retry", 10, snoozes=(1, "")), ended("retry", 10, snoozes=(2, ""), due=5000)]
+
+    for recorded in (snoozes, snoozes[::-1]):
+        outcomes = RecordedOutcomes()
+        for entry in recorded:
+            outcomes.add_retry(entry)
+
+        assert outcomes.due == 5000
+
+
 def test_the_newest_retry_decides_how_a_job_waits():
     outcomes = RecordedOutcomes()
 

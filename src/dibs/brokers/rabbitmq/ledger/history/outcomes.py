@@ -47,7 +47,7 @@ class RecordedOutcomes(msgspec.Struct, gc=False):
 
     def add_retry(self, entry: Settled) -> None:
         """Record a retry."""
-        if self.retry is None or (entry.at, entry.attempt) > (self.retry.at, self.retry.attempt):
+        if self.retry is None or _place_of(entry) > _place_of(self.retry):
             self.retry = entry
             if self.state == READY:
                 self._wait()
@@ -96,3 +96,8 @@ class RecordedOutcomes(msgspec.Struct, gc=False):
             self.crashes, self.due, self.error = self.retry.crashes, self.retry.due, self.retry.error
         else:
             self.attempt, self.crashes = 1, 0
+
+
+def _place_of(retry: Settled) -> tuple[int, int, int, int]:
+    """Order the retries of a job. Several can share a millisecond, and a snooze or a requeue keeps the attempt."""
+    return retry.at, retry.attempt, retry.snoozes[0] if retry.snoozes else 0, retry.due or 0
