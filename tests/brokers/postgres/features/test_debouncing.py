@@ -9,6 +9,9 @@ from tests.brokers.postgres.gate_races import open_shop_fixture, race_fixture  #
 from tests.support.waiting import until
 
 AT_ONCE = Unique(by="key", debounce=0.001)
+#: With `debounce=0` for its first call, a job is due when it is stored, and stays so. A job that becomes due later
+#: is locked by the claim that finds it due, so a call would wait for a claim that the test has stopped.
+DEBOUNCED = Unique(by="key", debounce=3600)
 
 
 @pytest.mark.parametrize("calls", ["td", "tdd", "dtd", "dt", "dtt"])
@@ -61,11 +64,9 @@ def test_a_call_in_a_transaction_reaches_every_waiting_job(open_shop, postgres_w
 
 def test_a_job_that_has_got_another_limit_key_since_the_choice_waits_for_that_key(open_shop, race):
     shop = open_shop()
-    overdue = Unique(by="key", debounce=0.001, max_wait=0.001)
-    index = shop.task("index", unique=overdue, limit=Limit("api", running=1).by("note"))
-    shop.start(holder := index.enqueue(1, "full"))
-    job = index.enqueue(2, "free")
-    shop.until(lambda: job.status() == "ready")
+    index = shop.task("index", unique=DEBOUNCED, limit=Limit("api", running=1).by("note"))
+    shop.start(holder := index.using(debounce=0).enqueue(1, "full"))
+    job = index.using(debounce=0).enqueue(2, "free")
     got, merged = [], threading.Event()
 
     def receive():
@@ -84,12 +85,10 @@ def test_a_job_that_has_got_another_limit_key_since_the_choice_waits_for_that_ke
 @pytest.mark.parametrize("before", [(), (Limit("wide", running=9),)], ids=["first", "further"])
 def test_a_job_that_has_got_another_cost_since_the_choice_pays_that_cost(open_shop, race, before):
     shop = open_shop()
-    overdue = Unique(by="key", debounce=0.001, max_wait=0.001)
     index = shop.task(
-        "index", unique=overdue, limit=(*before, Limit("tokens", rate=500, per=500 * 3600, burst=9).cost("note"))
+        "index", unique=DEBOUNCED, limit=(*before, Limit("tokens", rate=500, per=500 * 3600, burst=9).cost("note"))
     )
-    job = index.enqueue(1, 2)
-    shop.until(lambda: job.status() == "ready")
+    index.using(debounce=0).enqueue(1, 2)
     got = []
 
     with race.stopped(lambda: until(lambda: got.extend(shop.consumer.receive(1)) or got), before="hold") as claim:
@@ -97,7 +96,7 @@ def test_a_job_that_has_got_another_cost_since_the_choice_pays_that_cost(open_sh
 
     claim.result()
     assert [each.message.json()["args"] for each in got] == [[1, 400]]
-    index.enqueue(2, 1)
+    index.using(debounce=0).enqueue(2, 1)
     shop.has("tokens", running=1, waiting=1)
     assert shop.starts_nothing()
 
