@@ -28,6 +28,13 @@ from dibs import Dibs, Limit
 app, host = Dibs(), os.environ["DIBS_TEST_VERSION"]
 app.task(name="label", queue=host, limit=Limit(host, ordered=True))(lambda: None)
 """
+NEW_ORDER = """
+import os
+from dibs import Dibs, Limit
+app, is_new = Dibs(), os.environ["DIBS_TEST_VERSION"] == "new"
+app.task(name="label", queue="new", limit=Limit("all", ordered=True) if is_new else None)(lambda: None)
+app.queue("old")
+"""
 
 
 @pytest.mark.parametrize("release", ["0.4.0", "0.5.0", NEWEST])
@@ -70,6 +77,22 @@ def test_a_call_gets_the_limit_of_its_queues_old_worker(postgres_world, tmp_path
 
     limits = postgres_world.sql("SELECT split_part(limit_key, ':', 1) FROM dibs.dibs_order ORDER BY position")
     assert limits == [("old",), ("new",)]
+
+
+@pytest.mark.parametrize("release", [NEWEST])
+def test_a_new_order_holds_in_the_queue_of_an_old_worker_with_the_old_code(postgres_world, tmp_path, release):
+    (tmp_path / "shop.py").write_text(NEW_ORDER)
+    variables = {"DIBS_URL": postgres_world.url, "PYTHONPATH": str(tmp_path)}
+    old, new = (Version(name, tmp_path, variables, release) for name in ("old", "new"))
+
+    with old.worker("shop:app", "-q", "old"), psycopg.connect(postgres_world.url, autocommit=True) as connection:
+        until(lambda: postgres_world.sql("SELECT count(*) FROM dibs.dibs_catalogs") == [(1,)])
+        new.python("-m", "dibs", "worker", "shop:app", "-q", "new", "-p", "1", "--burst")
+        with connection.transaction(force_rollback=True):  # the old worker must not see the job
+            enqueue(connection, "label", queue="old")
+            places = connection.execute("SELECT split_part(limit_key, ':', 1) FROM dibs.dibs_order").fetchall()
+
+    assert places == [("all",)]
 
 
 @pytest.mark.parametrize("release", ["0.5.0"])

@@ -30,11 +30,11 @@ class Fleet:
             app.queue(name)
         return app
 
-    def start(self, app, queue):
-        """Start a worker of one queue, and stop it again."""
+    def start(self, app, *queues):
+        """Start a worker, and stop it again."""
         self._started += 1
-        registration = Registration(started=self._started, queues=(queue,), catalog=app.schedules._pack_catalog())
-        with closing(app.broker.consume([queue], limit=1)) as consumer:
+        registration = Registration(started=self._started, queues=queues, catalog=app.schedules._pack_catalog())
+        with closing(app.broker.consume(queues, limit=1)) as consumer:
             consumer.reconcile(registration)
         return app
 
@@ -85,6 +85,43 @@ def test_a_declared_queue_needs_no_worker_for_its_limit(fleet):
 
     assert [fleet.limit_of(queue=queue) for queue in ("bulk", "tenant-7")] == ["printers"] * 2
     assert fleet.warnings == []
+
+
+@pytest.mark.parametrize(
+    "before",
+    [None, Limit("hourly", rate=9), Limit("printers", ordered=True).by("text"), Limit("renamed", ordered=True)],
+    ids=["no limit", "no order", "another key", "another name"],
+)
+@pytest.mark.parametrize("declared", ["bulk", "bu*"])
+def test_a_new_order_holds_in_a_declared_queue_whose_worker_is_not_deployed_yet(fleet, before, declared):
+    for queue in ("a", "bulk"):
+        fleet.start(fleet.app("a", before, declared), queue)
+    app = fleet.start(fleet.app("a", SHARED, declared), "a")
+
+    fleet.call("1", queue="bulk")
+    fleet.call("2", queue="a")
+
+    places = fleet.connection.execute("SELECT count(*), count(DISTINCT limit_key) FROM dibs.dibs_order").fetchone()
+    assert places == (2, 1)
+    assert (results(app), fleet.warnings) == (b"12", [])
+
+
+@pytest.mark.parametrize("before", [None, SHARED])
+def test_machines_that_declare_each_others_queues_get_and_keep_their_own_orders(fleet, before):
+    for host in "ab":
+        fleet.start(fleet.app(f"print-{host}", before, "print-*"), f"print-{host}")
+
+    for host in "abab":
+        fleet.start(fleet.app(f"print-{host}", Limit(host, ordered=True), "print-*"), f"print-{host}", "shared")
+
+    assert [fleet.limit_of(queue=f"print-{host}") for host in "ab"] == ["a", "b"]
+
+
+def test_a_machine_without_a_limit_does_not_join_the_order_of_an_app_that_lacks_its_queue(fleet):
+    fleet.start(fleet.app("free", None), "free")
+    fleet.start(fleet.app("a", SHARED), "a")
+
+    assert (fleet.limit_of(queue="free"), fleet.warnings) == (None, [])
 
 
 def test_an_unknown_queue_gets_a_warning_and_its_order_from_its_first_worker(fleet, caplog):

@@ -3,7 +3,7 @@
 A task has a row with all options, and one with its limits for each queue that a worker with the task has consumed.
 There the queue follows the namespace and a `#`. A queue without a row has the limits of the task's own row if that
 row's `named_queues` has it or its family, and otherwise none. Older versions write no such list, which voids the
-queues' rows.
+queues' rows. A worker with a new order voids them too, because an order must hold in all its queues at once.
 
 The worker that started last wins. No row is ever deleted: a trigger must also work while no worker runs.
 """
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -26,7 +26,11 @@ from dibs.schedules.task_catalog import Catalog, TaskEntry, unpack_catalog
 _LOG = logging.getLogger("dibs.postgres")
 
 # Served by the primary key.
-_READ = "SELECT namespace, name, CAST(entry AS text) FROM dibs_tasks WHERE namespace = ANY(?) AND name = ANY(?)"
+_READ = """
+SELECT namespace, name, CAST(entry AS text) FROM dibs_tasks
+WHERE (namespace = ?1 OR namespace > ?1 || '#' AND namespace < ?1 || '$') AND name = ANY(?2)
+  AND entry -> 'is_void' IS NULL
+"""
 # The newest worker of each queue that has no rows since its start, as one of an older version. Served by the
 # primary keys.
 _WITHOUT_ROWS = """
@@ -50,6 +54,8 @@ WHERE known.started <= excluded.started
 """
 
 _Entry = dict[str, Any]
+#: By the row's namespace and name.
+_Entries = dict[tuple[str, str], _Entry]
 
 
 class _Row(msgspec.Struct, frozen=True):
@@ -59,21 +65,31 @@ class _Row(msgspec.Struct, frozen=True):
     entry: _Entry
 
 
+class _Order(NamedTuple):
+    """What decides the key of a call's order."""
+
+    name: str
+    by: list[object]
+
+
 def write(session: PostgresSession, prefix: str, registration: Registration) -> None:
     """Store the tasks. A refusal is only logged, because the worker can run jobs without these rows."""
     catalog, started = unpack_catalog(registration.catalog), registration.started + session.jobs.skew
     rows = [_Row(started, prefix, name, _to_entry(task, catalog)) for name, task in catalog.tasks.items()]
     for queue in set(registration.queues):
         rows += _rows_of_queue(started, f"{prefix}#{queue}", catalog)
+    ordered = [row for row in rows if row.namespace == prefix and "is_ordered" in row.entry]
     try:
         with session.write():
-            _repeat_passes(session, prefix, registration)
+            stored = _read(session, prefix, ordered)
+            _repeat_passes(session, prefix, registration, ordered, stored)
+            others: dict[tuple[str, str], _Row] = {}
             if any(task.limit_parts for task in catalog.tasks.values()):
-                for queue, since, member in session.connection.execute(_WITHOUT_ROWS, (prefix,)):
-                    if queue not in registration.queues:
-                        other = unpack_catalog(msgspec.json.decode(member, type=Registration).catalog)
-                        rows += _rows_of_queue(since, f"{prefix}#{queue}", other)
-            session.connection.execute(_WRITE, (msgspec.json.encode(rows).decode(),))
+                others = {(row.namespace, row.name): row for row in _of_older_workers(session, prefix, registration)}
+            stored |= {key: row.entry for key, row in others.items()}
+            for place, name in _before_the_order(prefix, registration, ordered, stored):
+                others[place, name] = _Row(started, place, name, {"is_void": True})
+            session.connection.execute(_WRITE, (msgspec.json.encode([*rows, *others.values()]).decode(),))
     except BrokerError as error:
         if session.connection.is_closed:
             raise
@@ -89,35 +105,67 @@ def _rows_of_queue(started: int, place: str, catalog: Catalog) -> Iterator[_Row]
     for name, task in catalog.tasks.items():
         if task.limit_parts:
             order = {"is_ordered": True} if task.is_ordered else {}
-            yield _Row(started, place, name, {"limit_parts": task.limit_parts, **order})
+            yield _Row(started, place, name, {"limit_parts": msgspec.to_builtins(task.limit_parts), **order})
         elif not task.limit_name:  # version 0.5.0 does not describe its limits
             yield _Row(started, place, name, {})
 
 
-def _repeat_passes(session: PostgresSession, prefix: str, registration: Registration) -> None:
+def _read(session: PostgresSession, prefix: str, tasks: list[_Row]) -> _Entries:
+    if not tasks:
+        return {}
+    found = session.connection.execute(_READ, (prefix, [task.name for task in tasks]))
+    return {(place, name): msgspec.json.decode(entry) for place, name, entry in found}
+
+
+def _repeat_passes(
+    session: PostgresSession, prefix: str, registration: Registration, ordered: list[_Row], stored: _Entries
+) -> None:
     """Have the waiting calls read again that may have no place in this worker's order, or new ones overtake them."""
-    ordered = {name: task for name, task in unpack_catalog(registration.catalog).tasks.items() if task.is_ordered}
-    if not ordered:
-        return
-    places = {queue: f"{prefix}#{queue}" for queue in registration.queues}
-    found = session.connection.execute(_READ, ([prefix, *places.values()], list(ordered)))
-    stored = {(place, name): msgspec.json.decode(entry) for place, name, entry in found}
     everywhere, in_queues = list[str](), list[tuple[str, str]]()
-    for name, task in ordered.items():
-        entry = stored.get((prefix, name), {})
+    for task in ordered:
+        entry, own = stored.get((prefix, task.name), {}), _order_of(task.entry)
         if "named_queues" in entry:
-            named, own = entry["named_queues"], _order_of(msgspec.json.decode(msgspec.json.encode(task)))
-            for queue, place in places.items():
-                default = entry if queue in named or family_of(queue, named) else {}
-                if _order_of(stored.get((place, name), default)) != own:
-                    in_queues.append((name, queue))
+            for queue in registration.queues:
+                default = entry if _names(entry, queue) else {}
+                if _order_of(stored.get((f"{prefix}#{queue}", task.name), default)) != own:
+                    in_queues.append((task.name, queue))
         elif "is_ordered" in entry and "limit_parts" not in entry:  # version 0.5.0 has registered it
-            everywhere.append(name)
+            everywhere.append(task.name)
     passes.forget(session, prefix, everywhere)
     passes.forget_queues(session, prefix, in_queues)
 
 
-def _order_of(entry: _Entry) -> object:
-    """Return what decides the key of a call's order."""
-    first = entry["limit_parts"][0] if "is_ordered" in entry and "limit_parts" in entry else None
-    return first and (first["keys"]["limit"], first["by"])
+def _of_older_workers(session: PostgresSession, prefix: str, registration: Registration) -> Iterator[_Row]:
+    for queue, since, member in session.connection.execute(_WITHOUT_ROWS, (prefix,)):
+        if queue not in registration.queues:
+            catalog = unpack_catalog(msgspec.json.decode(member, type=Registration).catalog)
+            yield from _rows_of_queue(since, f"{prefix}#{queue}", catalog)
+
+
+def _before_the_order(
+    prefix: str, registration: Registration, ordered: list[_Row], stored: _Entries
+) -> Iterator[tuple[str, str]]:
+    """Return the rows of the app's queues that lack this worker's order, except those with an order of their own."""
+    tasks = {task.name: task.entry for task in ordered if "named_queues" in task.entry}
+    # If all queues of this worker had one other order, it was renamed.
+    earlier = {
+        name: {_order_of(stored.get((f"{prefix}#{queue}", name), {})).name for queue in registration.queues}
+        for name in tasks
+    }
+    for (place, name), entry in stored.items():
+        queue = place[len(prefix) + 1 :]
+        if queue and queue not in registration.queues and name in tasks and _names(tasks[name], queue):
+            order, own = _order_of(entry), _order_of(tasks[name])
+            if order != own and (order.name in {"", own.name} or earlier[name] == {order.name}):
+                yield place, name
+
+
+def _names(entry: _Entry, queue: str) -> bool:
+    return queue in entry["named_queues"] or bool(family_of(queue, entry["named_queues"]))
+
+
+def _order_of(entry: _Entry) -> _Order:
+    if "is_ordered" not in entry or "limit_parts" not in entry:
+        return _Order("", [])
+    first = entry["limit_parts"][0]
+    return _Order(first["keys"]["limit"], list(first["by"]))
