@@ -16,6 +16,7 @@ from dibs.cli.input.arguments import add_broker, add_json, open_app, read_queue,
 from dibs.cli.output.formatting import clock_seconds, count, span
 from dibs.cli.output.location import describe_broker
 from dibs.cli.output.printing import print_json, print_note
+from dibs.client.state import state_of
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
 from dibs.operations.reports.status import StatusSnapshot, gather_app_status
@@ -75,6 +76,7 @@ def run(options: argparse.Namespace) -> int:
     for name in options.names:
         check_queue_name(name)
     with open_app(options, timeout=_TIMEOUT + sockets.REFUSAL_DELAY) as app:
+        state_of(app).connection.is_probe = options.check or options.json
         wanted = set(options.names) or set(app.queue_names)
         require_queues(app, wanted)
         snapshot = gather_app_status(app, options.names)

@@ -75,6 +75,8 @@ class LazyBroker:
         self._has_warned = False
         #: True for a command without an app, which shows the queues of every namespace in an SQLite file.
         self.shows_all_apps = False
+        #: True for a health check. Its output names the broker, and cron would mail a warning after every run.
+        self.is_probe = False
         #: The given URL, resolved against the working directory of that moment.
         self._address: Address | None = None if url is None else read(url)
 
@@ -181,7 +183,7 @@ class LazyBroker:
         return self._given_url or trimmed(os.environ.get("DIBS_URL", ""))
 
     def _connect(self) -> Broker:
-        if warning := self.describe_empty_variable():
+        if not self.is_probe and (warning := self.describe_empty_variable()):
             notices.log(warning)
         is_named = bool(self._named_url())
         self._used_url = self.url
