@@ -94,9 +94,9 @@ def test_a_declared_queue_needs_no_worker_for_its_limit(fleet):
 )
 @pytest.mark.parametrize("declared", ["bulk", "bu*"])
 def test_a_new_order_holds_in_a_declared_queue_whose_worker_is_not_deployed_yet(fleet, before, declared):
-    for queue in ("a", "bulk"):
-        fleet.start(fleet.app("a", before, declared), queue)
+    fleet.start(fleet.app("a", before, declared), "bulk")
     app = fleet.start(fleet.app("a", SHARED, declared), "a")
+    fleet.start(fleet.app("a", SHARED), "a")  # a later app that lacks the queue
 
     fleet.call("1", queue="bulk")
     fleet.call("2", queue="a")
@@ -117,9 +117,24 @@ def test_machines_that_declare_each_others_queues_get_and_keep_their_own_orders(
     assert [fleet.limit_of(queue=f"print-{host}") for host in "ab"] == ["a", "b"]
 
 
-def test_a_machine_without_a_limit_does_not_join_the_order_of_an_app_that_lacks_its_queue(fleet):
-    fleet.start(fleet.app("free", None), "free")
-    fleet.start(fleet.app("a", SHARED), "a")
+def test_machines_with_one_default_queue_are_told_how_to_keep_their_own_orders(fleet, caplog):
+    for host in "ab":
+        fleet.start(fleet.app("default", Limit(host, ordered=True), "print-*"), f"print-{host}")
+
+    assert "give the task that machine's queue=. task=label queue=print-a old=a new=b" in caplog.text
+    assert fleet.limit_of(queue="print-a") == "b"
+
+    caplog.clear()
+    for host in "ab":
+        fleet.start(fleet.app(f"print-{host}", Limit(host, ordered=True), "print-*"), f"print-{host}")
+
+    assert ([fleet.limit_of(queue=f"print-{host}") for host in "ab"], caplog.text) == (["a", "b"], "")
+
+
+@pytest.mark.parametrize(("own_queue", "declared"), [("a", "other"), ("free", "free")])
+def test_a_machine_without_a_limit_does_not_join_the_order_of_another(fleet, own_queue, declared):
+    fleet.start(fleet.app(own_queue, None, "free"), "free")
+    fleet.start(fleet.app("a", SHARED, declared), "a")
 
     assert (fleet.limit_of(queue="free"), fleet.warnings) == (None, [])
 

@@ -3,7 +3,7 @@
 A task has a row with all options, and one with its limits for each queue that a worker with the task has consumed.
 There the queue follows the namespace and a `#`. A queue without a row has the limits of the task's own row if that
 row's `named_queues` has it or its family, and otherwise none. Older versions write no such list, which voids the
-queues' rows. A worker with a new order voids them too, because an order must hold in all its queues at once.
+queues' rows. An order must hold in all its queues at once, so a worker also writes it to the rows of other queues.
 
 The worker that started last wins. No row is ever deleted: a trigger must also work while no worker runs.
 """
@@ -29,7 +29,6 @@ _LOG = logging.getLogger("dibs.postgres")
 _READ = """
 SELECT namespace, name, CAST(entry AS text) FROM dibs_tasks
 WHERE (namespace = ?1 OR namespace > ?1 || '#' AND namespace < ?1 || '$') AND name = ANY(?2)
-  AND entry -> 'is_void' IS NULL
 """
 # The newest worker of each queue that has no rows since its start, as one of an older version. Served by the
 # primary keys.
@@ -46,7 +45,7 @@ ORDER BY queue, started DESC
 _WRITE = """
 INSERT INTO dibs_tasks AS known (started, namespace, name, entry)
 SELECT * FROM jsonb_to_recordset(CAST(? AS jsonb)) AS given (started bigint, namespace text, name text, entry jsonb)
-WHERE entry <> '{}' OR entry IS DISTINCT FROM (
+WHERE entry - 'default_queue' <> '{}' OR entry IS DISTINCT FROM (
     SELECT entry FROM dibs_tasks WHERE namespace = given.namespace AND name = given.name)
 ORDER BY namespace, name
 ON CONFLICT (namespace, name) DO UPDATE SET started = excluded.started, entry = excluded.entry
@@ -87,8 +86,8 @@ def write(session: PostgresSession, prefix: str, registration: Registration) -> 
             if any(task.limit_parts for task in catalog.tasks.values()):
                 others = {(row.namespace, row.name): row for row in _of_older_workers(session, prefix, registration)}
             stored |= {key: row.entry for key, row in others.items()}
-            for place, name in _before_the_order(prefix, registration, ordered, stored):
-                others[place, name] = _Row(started, place, name, {"is_void": True})
+            for place, name in _without_the_order(prefix, registration, ordered, stored):
+                others[place, name] = _Row(started, place, name, _to_limits(catalog.tasks[name]))
             session.connection.execute(_WRITE, (msgspec.json.encode([*rows, *others.values()]).decode(),))
     except BrokerError as error:
         if session.connection.is_closed:
@@ -103,11 +102,13 @@ def _to_entry(task: TaskEntry, catalog: Catalog) -> _Entry:
 
 def _rows_of_queue(started: int, place: str, catalog: Catalog) -> Iterator[_Row]:
     for name, task in catalog.tasks.items():
-        if task.limit_parts:
-            order = {"is_ordered": True} if task.is_ordered else {}
-            yield _Row(started, place, name, {"limit_parts": msgspec.to_builtins(task.limit_parts), **order})
-        elif not task.limit_name:  # version 0.5.0 does not describe its limits
-            yield _Row(started, place, name, {})
+        if task.limit_parts or not task.limit_name:  # version 0.5.0 does not describe its limits
+            yield _Row(started, place, name, _to_limits(task))
+
+
+def _to_limits(task: TaskEntry) -> _Entry:
+    limits = {"limit_parts": msgspec.to_builtins(task.limit_parts)} if task.limit_parts else {}
+    return {"default_queue": task.queue, **limits} | ({"is_ordered": True} if task.is_ordered else {})
 
 
 def _read(session: PostgresSession, prefix: str, tasks: list[_Row]) -> _Entries:
@@ -142,22 +143,27 @@ def _of_older_workers(session: PostgresSession, prefix: str, registration: Regis
             yield from _rows_of_queue(since, f"{prefix}#{queue}", catalog)
 
 
-def _before_the_order(
+def _without_the_order(
     prefix: str, registration: Registration, ordered: list[_Row], stored: _Entries
 ) -> Iterator[tuple[str, str]]:
-    """Return the rows of the app's queues that lack this worker's order, except those with an order of their own."""
+    """Return the rows of the app's other queues that lack its order.
+
+    A row that gives the task another `queue=` is that of another machine, unless it has the same limit.
+    """
     tasks = {task.name: task.entry for task in ordered if "named_queues" in task.entry}
-    # If all queues of this worker had one other order, it was renamed.
-    earlier = {
-        name: {_order_of(stored.get((f"{prefix}#{queue}", name), {})).name for queue in registration.queues}
-        for name in tasks
-    }
     for (place, name), entry in stored.items():
         queue = place[len(prefix) + 1 :]
-        if queue and queue not in registration.queues and name in tasks and _names(tasks[name], queue):
-            order, own = _order_of(entry), _order_of(tasks[name])
-            if order != own and (order.name in {"", own.name} or earlier[name] == {order.name}):
-                yield place, name
+        if not queue or queue in registration.queues or name not in tasks or not _names(tasks[name], queue):
+            continue
+        order, own = _order_of(entry), _order_of(tasks[name])
+        if order != own and (order.name == own.name or entry.get("default_queue") == tasks[name]["queue"]):
+            if order.name not in {"", own.name}:
+                _LOG.warning(
+                    "Calls from SQL into this queue now get another order. That is right after a rename. If each "
+                    "machine has its own order, give the task that machine's queue=. task=%s queue=%s old=%s new=%s",
+                    name, queue, order.name, own.name,
+                )  # fmt: skip
+            yield place, name
 
 
 def _names(entry: _Entry, queue: str) -> bool:

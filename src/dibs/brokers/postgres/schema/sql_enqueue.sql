@@ -41,7 +41,7 @@ BEGIN
     queue := coalesce(options->>'queue', entry->>'queue', 'default');
     IF entry ? 'named_queues' THEN  -- the task has a limit; see consumer/task_rows.py
         SELECT known.entry INTO limits FROM dibs_tasks AS known
-        WHERE known.namespace = prefix || '#' || queue AND known.name = task AND NOT known.entry ? 'is_void';
+        WHERE known.namespace = prefix || '#' || queue AND known.name = task;
         IF FOUND THEN
             entry := ((entry - 'limit_parts' - 'is_ordered') #- '{selection,limit}') || limits;
         ELSIF NOT EXISTS (  -- as `family_of` in model/names.py
