@@ -65,6 +65,11 @@ class Watch(Protocol):
         ...
 
     @property
+    def is_stopped(self) -> bool:
+        """Whether the run must end because of `on_lost="stop"`. Its outcome does not count."""
+        ...
+
+    @property
     def worker(self) -> str:
         """The worker's name, `host:pid`."""
         ...
@@ -93,7 +98,7 @@ class Watch(Protocol):
         ...
 
     def is_lost(self) -> bool:
-        """Whether the broker has taken the job back, so that another worker may be running it."""
+        """Whether the broker may have taken the job back, so that another worker may be running it."""
         ...
 
     def save(self, header: Callable[[], str] | None) -> bool:
@@ -217,14 +222,18 @@ class CurrentJob(msgspec.Struct, frozen=True):
 
     @property
     def is_lost(self) -> bool:
-        """Whether the broker has taken the job back after a lost connection, so that another worker may run it.
+        """Whether the worker has lost touch with the broker, so that another worker may run the job.
 
-        The result of this run is then recorded only if the job returns to this worker. Always False on SQLite.
+        It is also set during an outage, in which no job moves. If the job stays with this worker, it becomes False
+        again and the run's outcome counts. So do not return early, which could record half a job as done. Raise
+        `Snooze(0)`, or give the task `on_lost="stop"`. Always False on SQLite.
         """
         return self._watch.is_lost()
 
     def will_retry(self, error: BaseException) -> bool:
         """Tell whether the job runs again if this run ends with `error`, also after a snooze or `JobInterrupted`."""
+        if self._watch.is_stopped:
+            return self._policy.on_crash != "bury"
         if self._watch.is_cancelled:
             return False
         is_continued = self._watch.is_interrupted_at_save or find_snooze(error) is not None

@@ -15,7 +15,18 @@ from dibs.header import Header, name_of
 from dibs.job import Ended, Job, Prepared
 from dibs.model import codec
 from dibs.model.checkpoints import UNSAVED
-from dibs.model.headers import CHECKPOINT, KEYWORDS, MAX_TAGS, NO_DEBOUNCE, OWN_TAGS, RETRIES, TAGS, TAGS_OFF, TIMEOUT
+from dibs.model.headers import (
+    CHECKPOINT,
+    KEYWORDS,
+    MAX_TAGS,
+    NO_DEBOUNCE,
+    ON_LOST,
+    OWN_TAGS,
+    RETRIES,
+    TAGS,
+    TAGS_OFF,
+    TIMEOUT,
+)
 from dibs.model.keyring import KEYRING
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
@@ -276,6 +287,8 @@ class Task(Generic[P, C, R]):
             headers[TAGS_OFF] = off
         if self.signature.checkpoints:
             headers[CHECKPOINT] = UNSAVED
+        if self.policy.on_lost == "stop":
+            headers[ON_LOST] = "stop"
         return self.options.make_template(content_type="application/json", task=self.name, headers=headers)
 
     def _make_key_rule(self, unique: object = None, limit: object = None, fair: object = None) -> KeyRule:

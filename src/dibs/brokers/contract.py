@@ -595,10 +595,10 @@ class Consumer(Protocol):
         ...
 
     def lost(self) -> Sequence[Delivery]:
-        """Return the caller's deliveries that the broker has taken back. Other consumers may have them by now.
+        """Return the caller's deliveries that the broker may have taken back, and given to other consumers.
 
-        The result is nearly always empty. A delivery that returns to this consumer is held again and leaves the list.
-        `fileno` becomes readable when the list changes.
+        The result is nearly always empty. A delivery that stays with this consumer, or returns to it, leaves the
+        list. `fileno` becomes readable when the list changes, or `timeout` ends. See also `dibs.model.lost_runs`.
         """
         ...
 

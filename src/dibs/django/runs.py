@@ -100,8 +100,9 @@ class TaskRun:
         return value
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if error is None and (watch := watch_here()) is not None and watch.is_interrupted_at_save:
-            return  # the task has caught `JobInterrupted`, but the job continues
+        watch = watch_here()
+        if watch is not None and (watch.is_stopped or (error is None and watch.is_interrupted_at_save)):
+            return  # the job continues, even if the task has caught the interruption
         if isinstance(error, asyncio.CancelledError) and (info := self._read_record()) and info.cancel_asked:
             error = JobCancelled("The job was cancelled.")
         if error is not None:

@@ -68,6 +68,7 @@ class Unwatched:
 
     keeps_log = False
     is_cancelled = False
+    is_stopped = False
     is_interrupted_at_save = False
 
     @property

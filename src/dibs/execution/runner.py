@@ -24,8 +24,9 @@ from dibs.flows.deadlocks import FindRule, find_deadlock
 from dibs.functions.listener import Listener
 from dibs.model.body import Unreadable
 from dibs.model.checkpoints import count_snoozes, read_saved, start_over
-from dibs.model.headers import CHECKPOINT, FLOW, SNOOZE_REASON, STARTED
+from dibs.model.headers import CHECKPOINT, FLOW, ON_LOST, SNOOZE_REASON, STARTED
 from dibs.model.keys import KEYS
+from dibs.model.lost_runs import with_on_lost
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy
 from dibs.model.privacy import PrivateTasks
@@ -116,7 +117,9 @@ class Runner:
                     message, must_requeue = start_over(message), True
                 saver = Saver(message, signature, self._hooks.before_save)
                 kwargs |= saver.arguments
-            if must_requeue:
+            # The broker must know of `on_lost` before the run.
+            if must_requeue or (ON_LOST in headers) != (task.policy.on_lost == "stop"):
+                message = with_on_lost(message, task.policy.on_lost)
                 return _requeue(message, find_deadlock(message, self._find_rule, delivered))
         except Unreadable as error:
             return Dead("unreadable", clip_error(str(error)))
@@ -316,7 +319,7 @@ def _is_pending(message: Message) -> bool:
 
 
 def _requeue(message: Message, deadlock: str) -> Outcome:
-    """Return the outcome of a job that has got keys, tags or checkpoints here. It must wait for its keys."""
+    """Return the outcome of a job whose keys, tags or other headers have changed here. It must wait for its keys."""
     return Dead("bad-arguments", deadlock) if deadlock else RetryIn(0.0, message)
 
 

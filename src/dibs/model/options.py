@@ -33,6 +33,7 @@ ErrorKind = type[Exception] | type[JobTimeout]
 ErrorKinds = ErrorKind | tuple[ErrorKind, ...]
 #: An option of another type, such as a NumPy scalar, is converted, because schedules store their options.
 _BUILTIN_TYPES = frozenset((type(None), bool, int, float, str, dt.timedelta))
+_CHOICES = {"annotations": ("enforce", "warn"), "on_crash": ("rerun", "bury"), "on_lost": ("continue", "stop")}
 
 #: Set in a test's sandbox, which checks each message that has `at=`.
 CHECK_AT: ContextVar[Callable[[Message], None] | None] = ContextVar("dibs-check-at", default=None)
@@ -65,6 +66,8 @@ class TaskOptions(TypedDict, total=False):
     annotations: Literal["enforce", "warn"]
     #: "bury" makes a job a dead letter if its run loses its process or its grace period. Default: "rerun".
     on_crash: Literal["rerun", "bury"]
+    #: "stop" interrupts a run when its `is_lost` is set, and runs the job again after that. Default: "continue".
+    on_lost: Literal["continue", "stop"]
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,9 +80,10 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     timeout: float | None = None
     annotations: Literal["enforce", "warn"] = "enforce"
     on_crash: Literal["rerun", "bury"] = "rerun"
+    on_lost: Literal["continue", "stop"] = "continue"
 
     def __post_init__(self) -> None:
-        for name, choices in (("annotations", ("enforce", "warn")), ("on_crash", ("rerun", "bury"))):
+        for name, choices in _CHOICES.items():
             if (value := getattr(self, name)) not in choices:
                 raise BadOption(f"{name}={value!r:.80}: must be {choices[0]!r} or {choices[1]!r}.")
         retries = check_integer("retries", self.retries, 0, math.inf, "0 (run once) or more")

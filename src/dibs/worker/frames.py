@@ -204,6 +204,8 @@ class CancelRuns(msgspec.Struct, frozen=True, tag=11, array_like=True):
     """To an executor: the current list of its runs that must be cancelled."""
 
     numbers: list[int]
+    #: Those among them that end because of `on_lost="stop"`. Their jobs are not cancelled.
+    stopped: list[int] = []
 
 
 class ProgressFrame(msgspec.Struct, frozen=True, tag=12, array_like=True):

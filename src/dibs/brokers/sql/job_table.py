@@ -217,12 +217,12 @@ class JobTable(Protocol):
         """Complete the statistics of a settlement. Return the minutes whose waiting jobs must still be counted."""
 
     @abstractmethod
-    def requeue(self, connection: Connection, receipts: Collection[Receipt]) -> dict[str, str]:
-        """Make these running jobs ready. Return the queue of each by its id."""
+    def requeue(self, connection: Connection, receipts: Collection[Receipt], *, has_died: bool) -> dict[str, str]:
+        """Make these running jobs ready, and return the queue of each by its id. `returns` counts a death."""
 
     @abstractmethod
     def requeue_worker(self, connection: Connection, worker: int, most: int, *, has_died: bool) -> dict[str, str]:
-        """Requeue the first `most` jobs of a worker, as `requeue` does. A death is counted in their `returns`."""
+        """Requeue the first `most` jobs of a worker, as `requeue` does."""
 
     @abstractmethod
     def take_pending(self, connection: Connection, ids: Collection[str]) -> list[rows.JobRow]:

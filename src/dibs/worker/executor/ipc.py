@@ -113,6 +113,8 @@ class SupervisorLink:
         self.lost: frozenset[int] = frozenset()
         #: The numbers of the runs that must be cancelled.
         self.cancelled: frozenset[int] = frozenset()
+        #: See `CancelRuns.stopped`.
+        self.stopped: frozenset[int] = frozenset()
         #: The answers that their runs have not taken yet, by run number.
         self.start_answers: dict[int, StartAnswer] = {}
         #: The serial number of the last stored save, by run number. Infinite if the run must wait no more.
@@ -212,8 +214,8 @@ class SupervisorLink:
                     self.must_interrupt = True
                 case Lost(numbers=numbers):
                     self.lost = frozenset(numbers)
-                case CancelRuns(numbers=numbers):
-                    self.cancelled = frozenset(numbers)
+                case CancelRuns(numbers=numbers, stopped=stopped):
+                    self.stopped, self.cancelled = frozenset(stopped), frozenset(numbers)
                     self.on_cancel()
                 case LogOutcome():
                     self.outcome_log.add(frame)

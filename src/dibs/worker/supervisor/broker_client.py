@@ -55,6 +55,8 @@ _WARNING_INTERVAL = 60.0
 _TIMEOUT_INTERVAL = 0.25
 #: Seconds between checks whether an error has lasted or ended.
 _FAULT_INTERVAL = 1.0
+#: Seconds between checks for lost jobs during a backoff, in which the consumer cannot wake the supervisor.
+_LOST_INTERVAL = 0.1
 
 
 class BrokerClient:
@@ -193,7 +195,7 @@ class BrokerClient:
     def timeout(self) -> float | None:
         """Return the seconds until `receive` must be called even without an event, or None."""
         if self._consumer is None or self.pause.is_on:
-            return self.pause.left
+            return self.pause.left and min(self.pause.left, _LOST_INTERVAL)
         due = self.scheduling.due
         if self.reconciling is not None and self.reconciling.due < due:
             due = self.reconciling.due
@@ -353,7 +355,7 @@ class BrokerClient:
             return failed
 
     def lost(self) -> frozenset[object]:
-        """Return the receipts of the held deliveries that the broker has taken back."""
+        """Return the receipts of the held deliveries that the broker may have taken back."""
         if self._consumer is None or not (lost := self._consumer.lost()):
             return frozenset()
         return frozenset(delivery.receipt for delivery in lost)

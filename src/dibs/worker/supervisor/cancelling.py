@@ -1,4 +1,4 @@
-"""Cancels the jobs that this worker holds.
+"""Cancels the jobs that this worker holds, and stops the lost runs that have `on_lost="stop"` in the same way.
 
 An unstarted job ends at once, and a running job is interrupted in its executor. `watchdog.py` handles jobs
 that ignore the interrupt.
@@ -6,16 +6,21 @@ that ignore the interrupt.
 
 from __future__ import annotations
 
+import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from dibs.brokers.rates import as_unstarted
+from dibs.model.lost_runs import stops_when_lost
 from dibs.model.message import Delivery
 from dibs.outcome import Cancelled, FannedOut, Outcome, Released, RetryIn
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
+from dibs.worker.supervisor.monitoring.worker_log import ids
 from dibs.worker.supervisor.slots import Slots
+
+log = logging.getLogger("dibs.worker")
 
 
 class HeldJobCanceller:
@@ -41,14 +46,28 @@ class HeldJobCanceller:
             for delivery in self._slots.take_suspects(asked):
                 self._client.end(delivery, Cancelled())
             for executor in self._slots.executors:
-                self._cancel_in(executor)
+                self._cancel_in(executor, asked)
         return [delivery for delivery in deliveries if delivery.receipt not in asked]
 
-    def _cancel_in(self, executor: ExecutorHandle) -> None:
+    def stop_lost(self, lost: Collection[object]) -> None:
+        """Requeue or interrupt the jobs with `on_lost="stop"` among those that have these receipts."""
+        stopping = {
+            each.receipt for each in self._slots.running if each.receipt in lost and stops_when_lost(each.message)
+        }
+        if stopping:
+            self._client.release(self._slots.take_suspects(stopping))
+            for executor in self._slots.executors:
+                if begun := self._cancel_in(executor, stopping, is_stop=True):
+                    log.warning("stopping lost runs jobs=%s", ids([executor.running[number] for number in begun]))
+
+    def _cancel_in(
+        self, executor: ExecutorHandle, receipts: Collection[object], *, is_stop: bool = False
+    ) -> list[int]:
+        """Return the runs that are interrupted."""
         numbers = [
             number
             for number, delivery in executor.running.items()
-            if delivery.receipt in self._asked and number not in executor.cancels.deadlines
+            if delivery.receipt in receipts and number not in executor.cancels.deadlines
         ]
         if not executor.unstarted.isdisjoint(numbers):
             for delivery in executor.recall():
@@ -57,7 +76,8 @@ class HeldJobCanceller:
                 else:
                     self._client.release([as_unstarted(delivery)])
         if begun := [number for number in numbers if number in executor.running]:
-            executor.cancels.request(begun, time.monotonic() + INTERRUPT_TIMEOUT)
+            executor.cancels.request(begun, time.monotonic() + INTERRUPT_TIMEOUT, is_stop=is_stop)
+        return begun
 
     def wake(self, now: float) -> None:
         """Signal the executors to read their cancel requests."""

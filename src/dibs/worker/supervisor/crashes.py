@@ -25,9 +25,10 @@ from dibs.model.headers import SNOOZE_REASON
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, without_headers
 from dibs.model.start_marks import bury_lost_run, has_start_mark
-from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
+from dibs.outcome import Cancelled, Dead, Outcome, Released, RetryIn, Run
 from dibs.worker.frames import TimerStarted
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit
+from dibs.worker.supervisor.executors.handle import ExecutorHandle
 
 #: A job is buried after this many crashes without a new checkpoint, and after `_MOST_CRASHES` in any case.
 CRASH_LIMIT = 3
@@ -67,6 +68,14 @@ def judge_death(delivery: Delivery, death: ExecutorExit, run: Run) -> Outcome:
 def judge_interruption(delivery: Delivery, cause: str, run: Run) -> Outcome:
     """Return the outcome of a job whose executor the supervisor has killed, through no fault of that job."""
     return bury_lost_run(cause, run) if has_start_mark(delivery.message) else Released()
+
+
+def judge_cancel(executor: ExecutorHandle, number: int, delivery: Delivery) -> Outcome:
+    """Return the outcome of a run that the supervisor has asked to end: for a cancel, or because it is lost."""
+    if number not in executor.cancels.stopped:
+        return Cancelled(executor.run_of(number))
+    cause = 'Its worker lost touch with the broker, so on_lost="stop" interrupted it.'
+    return judge_interruption(delivery, cause, executor.run_of(number))
 
 
 def judge_return(delivery: Delivery, limits: RedeliveryLimits) -> Outcome | None:

@@ -11,10 +11,11 @@ from collections.abc import Collection, Sequence
 from dibs.brokers.batches import Ended, Group, join, parts_of
 from dibs.model.message import Delivery
 from dibs.model.start_marks import has_start_mark
-from dibs.outcome import Cancelled, Released
+from dibs.outcome import Released
 from dibs.worker.supervisor.crashes import (
     KEPT_FREE,
     OF_DEATHS,
+    judge_cancel,
     judge_death,
     judge_interruption,
     judge_return,
@@ -243,8 +244,8 @@ class Slots:
     def bury(self, executor: ExecutorHandle, death: ExecutorExit) -> list[Ended]:
         """Remove a dead executor, and return the outcomes of its jobs as far as they are known.
 
-        A job that ran alone has killed it. If several ran, all are suspects, and each then runs alone. A job with a
-        cancel request is always cancelled. Any other job with a start mark is buried. A suspect with a rate is
+        A job that ran alone has killed it. If several ran, all are suspects, and each then runs alone. A run that
+        was asked to end is never blamed. Any other job with a start mark is buried. A suspect with a rate is
         requeued, because only the broker can grant another start.
         """
         self.executors.remove(executor)
@@ -261,7 +262,7 @@ class Slots:
         ended: list[Ended] = []
         for number, delivery in held.items():
             if number in executor.cancels.deadlines:
-                ended.append((delivery, Cancelled(executor.run_of(number))))
+                ended.append((delivery, judge_cancel(executor, number, delivery)))
             elif len(held) == 1 or has_start_mark(delivery.message):
                 ended.append((delivery, judge_death(delivery, death, executor.run_of(number))))
             elif rate_interval(delivery):

@@ -29,7 +29,7 @@ from dibs.ledger.job_info import Note
 from dibs.model.headers import CHECKPOINT
 from dibs.model.start_marks import bury_lost_run, has_start_mark
 from dibs.model.tracebacks import gist
-from dibs.outcome import Cancelled, Outcome, Released
+from dibs.outcome import Outcome, Released
 from dibs.system.children import reap_orphans
 from dibs.system.cpus import usable_cpus
 from dibs.worker.frames import (
@@ -60,6 +60,7 @@ from dibs.worker.supervisor.backoff import RetryPause
 from dibs.worker.supervisor.broker_client import BrokerClient
 from dibs.worker.supervisor.cancelling import HeldJobCanceller, final
 from dibs.worker.supervisor.consuming import import_broker
+from dibs.worker.supervisor.crashes import judge_cancel
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit, make_room_for
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.executors.slow_starts import SlowStarts
@@ -324,14 +325,19 @@ class Supervisor:
             self._marks.serve()
         if self._saves.requests:
             self._saves.serve()
-        known, self._lost = self._lost, self._client.lost()
+        if (lost := self._client.lost()) != self._lost:
+            self._on_lost(lost)
         for executor in self._slots.executors:
-            if self._lost != known:
-                executor.notify_lost(self._lost)
             if executor.link.flush() != executor.link.is_clogged:  # `_flush` without a call
                 self._toggle_clogged(executor)
         if deliveries and self._options.max_jobs is not None:
             self._replace()  # an executor may have received its last job
+
+    def _on_lost(self, lost: frozenset[object]) -> None:
+        self._lost = lost
+        for executor in self._slots.executors:
+            executor.notify_lost(lost)
+        self._canceller.stop_lost(lost)
 
     def _flush(self, executor: ExecutorHandle) -> None:
         if executor.link.flush() != executor.link.is_clogged:
@@ -482,6 +488,11 @@ class Supervisor:
     ) -> None:
         """Finish the runs that have returned, and watch the time limits of those that still run."""
         numbers: Sequence[int] = ()
+        if executor.cancels.stopped:
+            stopped = executor.cancels.stopped.intersection(each.number for each in returned)
+            returned = [each for each in returned if each.number not in stopped]
+            for number in stopped:
+                self._on_finished(executor, number, Released())
         if returned:
             numbers, *values = zip(*sorted(map(astuple, returned)), strict=True)
             ended = with_outcomes(self._slots.finish(executor, *numbers), *values)
@@ -497,9 +508,15 @@ class Supervisor:
                 self._stacks.expect(executor, began)
 
     def _on_finished(self, executor: ExecutorHandle, number: int, outcome: Outcome) -> None:
-        if number in executor.cancels.deadlines:
+        if number in executor.cancels.stopped:  # even if it has returned, because it may have given up
+            if self._marks.adopt_run(executor, number):
+                return
+            outcome = judge_cancel(executor, number, executor.running[number])
+            if type(outcome) is Released:
+                self._client.interrupt(executor.running[number], executor.run_of(number))
+        elif number in executor.cancels.deadlines:
             outcome = final(outcome)
-        if type(outcome) is Released and CHECKPOINT in executor.running[number].message.headers:
+        elif type(outcome) is Released and CHECKPOINT in executor.running[number].message.headers:
             self._client.interrupt(executor.running[number], executor.run_of(number))
             log.info("job handed over at its checkpoint job=%s", ids([executor.running[number]]))
         (delivery,) = self._slots.finish(executor, number)
@@ -827,8 +844,8 @@ class Supervisor:
         for number, delivery in list(executor.running.items()):
             run, is_cancelled = executor.run_of(number), number in executor.cancels.deadlines
             if has_start_mark(delivery.message):
-                dead = bury_lost_run(cause, run)
-                self._client.end(executor.finish(number)[0], Cancelled(run) if is_cancelled else dead)
+                outcome = judge_cancel(executor, number, delivery) if is_cancelled else bury_lost_run(cause, run)
+                self._client.end(executor.finish(number)[0], outcome)
                 continue
             self._client.interrupt(delivery, run)
             if CHECKPOINT in delivery.message.headers:

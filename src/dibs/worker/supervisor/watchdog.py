@@ -5,10 +5,9 @@ from __future__ import annotations
 import logging
 import time
 
-from dibs.outcome import Cancelled
 from dibs.worker.frames import TimerStarted
 from dibs.worker.options import INTERRUPT_TIMEOUT
-from dibs.worker.supervisor.crashes import judge_overtime
+from dibs.worker.supervisor.crashes import judge_cancel, judge_overtime
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
 from dibs.worker.supervisor.slots import Slots
 
@@ -65,7 +64,7 @@ class Watchdog:
             )
             for number in guilty | limits.overdue
         }
-        verdicts |= {number: Cancelled(executor.run_of(number)) for number in cancels.deadlines}
+        verdicts |= {number: judge_cancel(executor, number, executor.running[number]) for number in cancels.deadlines}
         what = "a cancellation" if is_ignored else "a time limit"
         log.warning("executor killed: it ignores %s pid=%d", what, executor.process.pid)
         executor.kill_with(verdicts)

@@ -17,7 +17,7 @@ from dibs.model.keys import Keys, with_keys
 from dibs.model.message import Message
 
 LIMITED, UNIQUE, SKIPPING = Keys(limit="api"), Keys(unique="aa"), Keys(unique="bb", skips=True)
-MAX_SILENCE = 60
+MAX_SILENCE, STOP_TICKS = 60, 37
 
 
 def transmit(signal):
@@ -154,7 +154,9 @@ class Server:
         self.reports.requeue()
         self.backlog.close()
         self.backlog = backlog.GateBacklog()
-        self.leader = LeaderState(self.backlog, self.control, worker="leader", max_silence=MAX_SILENCE)
+        self.leader = LeaderState(
+            self.backlog, self.control, worker="leader", max_silence=MAX_SILENCE, stop_ticks=STOP_TICKS
+        )
 
     def step(self, crash_after=None):
         """Deliver all messages and carry out one step, or only its first effects. Return whether it did anything."""

@@ -9,6 +9,7 @@ from dibs.brokers.rabbitmq.gate.decisions.barriers import Barriers, Orphans
 from dibs.brokers.rabbitmq.gate.decisions.cancelling import GateCanceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
+from dibs.brokers.rabbitmq.gate.decisions.departures import Departures
 from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.decisions.renewals import RENEW_AFTER, Renewals
@@ -221,7 +222,9 @@ def test_the_returns_of_an_unread_job_are_stored_when_it_arrives(lifecycle, flow
 
 
 def test_a_spent_report_is_acknowledged_two_ticks_after_the_takeover(lifecycle, takeover, step):
-    reports = ReportHandler(lifecycle, SimpleNamespace(has_unapplied_pauses=False), takeover, None, None, None, None)
+    limiter = SimpleNamespace(has_unapplied_pauses=False)
+    departures = Departures(lifecycle, limiter, takeover, None, None, None, stop_ticks=37)
+    reports = ReportHandler(lifecycle, limiter, takeover, None, None, departures, None)
     reports.on_gone(Gone("inbox"), "receipt")
     acknowledged = []
 

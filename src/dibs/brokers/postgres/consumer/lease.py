@@ -31,6 +31,10 @@ _LOGINS = 3
 #: The least seconds for that, by the login's source. A worker must ask an executor for settings. A function may have
 #: answered from a cache, so its last call says nothing about the next.
 _LEAST_GRACE = {"url": 0.0, "settings": 0.5, "function": 10.0}
+#: Seconds between two checks for dead workers. A lock must be free at both, so no grace is shorter.
+CHECK_EVERY = 0.2
+#: Seconds that a run needs to learn that it is lost.
+_NOTICE = 0.05
 
 # The functions are served by the primary keys.
 _ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
@@ -96,6 +100,9 @@ class Lease:
         self.end = self.began + LEASE
         #: A running job may have a cancel request.
         self.has_cancels = True
+        grace = min(_LOGINS * self._connection.login_seconds, LEASE / 3)
+        #: The seconds for which its lock may be free.
+        self._grace = max(grace, _LEAST_GRACE[self._connection.login_source])
         #: The status that the next heartbeat stores.
         self._status: bytes | None = None
         self.next_heartbeat = 0.0
@@ -121,6 +128,12 @@ class Lease:
         self.has_cancels |= has_cancels
         self._status, self.next_heartbeat, self.end = None, now + LEASE / _BEATS, now + LEASE
         self.on_heartbeat(now, has_peers)
+
+    def end_after_loss(self) -> float:
+        """Return the monotonic time from which others may take its jobs, if its connection has just ended."""
+        if self._lock is None:
+            return self.end
+        return min(self.end, time.monotonic() + max(self._grace, CHECK_EVERY) - _NOTICE)
 
     def renew_if_late(self) -> None:
         """End a long transaction with a heartbeat. Otherwise the worker is taken for dead as soon as it commits."""
@@ -150,11 +163,9 @@ class Lease:
         return identity
 
     def _attach(self, worker: int, token: str) -> Identity | None:
-        grace = min(_LOGINS * self._connection.login_seconds, LEASE / 3)
-        grace = max(grace, _LEAST_GRACE[self._connection.login_source])
         with self._session.read():
             attached = self._connection.execute(_ATTACH, (worker, token, self._lock, LEASE))
-            self._connection.execute(_SET_GRACE, (f"{grace:.3f}", worker, token))
+            self._connection.execute(_SET_GRACE, (f"{self._grace:.3f}", worker, token))
             if self._lock is not None:
                 self._connection.execute(wakeups.LISTEN)
             if self._database.may_notify:

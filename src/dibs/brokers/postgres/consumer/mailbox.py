@@ -311,6 +311,13 @@ class Mailbox:
                 self.for_caller.wake()
             self.lease_end = lease_end
 
+    def end_lease(self, lease_end: float) -> None:
+        """Let the lease end at this time, unless it ends earlier."""
+        with self._lock:
+            if lease_end < self.lease_end:
+                self.lease_end = lease_end
+                self.for_caller.wake()
+
     def keep_only(self, held: Collection[Receipt]) -> None:
         """Mark the taken deliveries that the server does not hold as lost, and drop such arrivals."""
         with self._lock:

@@ -7,6 +7,8 @@
    as long before it judges leases. An outage therefore moves no job.
 5. A recovery and the claims of its worker exclude each other, and a worker without a row cannot claim.
 6. A worker watches only the next few in a ring. It skips any that it cannot rely on to watch the rest.
+7. Jobs with `on_lost="stop"` stay with a dead worker until a lease and `STOP_TIME` after its last heartbeat. A free
+   lock does not shorten that, because the worker may not know that its connection has ended.
 """
 
 from __future__ import annotations
@@ -19,14 +21,21 @@ from dibs.brokers.postgres.consumer import lease
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.tables.job_table import ALL_FLOWS
 from dibs.brokers.sql.transitions import transaction
-from dibs.brokers.sql.workers import COLUMNS, Worker
+from dibs.brokers.sql.workers import COLUMNS, Worker, receipts_of
+from dibs.brokers.tables.states import RUNNING
+from dibs.model.headers import ON_LOST
+from dibs.model.lost_runs import STOP_TIME
 
 _LOG = logging.getLogger("dibs.postgres")
 
-#: Seconds between two checks for dead workers.
-_CHECK_EVERY = 0.2
+_CHECK_EVERY = lease.CHECK_EVERY
 #: How many reliable workers watch each one.
 _WATCHERS = 2
+_RECOVERED = "A worker died; its jobs were requeued. worker=%d host=%s pid=%d jobs=%d"
+_PARTLY_RECOVERED = (
+    'A worker is gone; its jobs were requeued, but those with on_lost="stop" wait until their runs must have ended. '
+    "worker=%d host=%s pid=%d jobs=%d"
+)
 
 # The function is served by the primary keys.
 SUSPECTS = "SELECT suspect, last_beat, grace FROM dibs_suspects_2(?, ?, ?, ?)"
@@ -42,6 +51,15 @@ AND (state = 'active' AND wait_event_type = 'Client' AND query_start < clock_tim
         SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 AND objid = {ALL_FLOWS} AND granted
             AND classid = CAST('dibs_meta'::regclass AS oid))))
 """  # noqa: S608 -- of constants
+# Served by dibs_running: one worker's receipts are a range. The last column tells whether the job must wait.
+_HELD = f"""
+SELECT seq, receipt, (SELECT strpos(headers, '"{ON_LOST}":') > 0 FROM dibs_calls WHERE seq = job.seq)
+    AND clock_timestamp() < (
+        SELECT greatest(beat, pg_postmaster_start_time()) + make_interval(secs => ?) FROM dibs_session_1(?))
+FROM dibs_states AS job WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?
+"""  # noqa: S608 -- of constants
+# Without `boot`, only the lease judges a worker. A live one must reconnect, and so learns which jobs it has lost.
+_POSTPONE = "UPDATE dibs_sessions SET boot = NULL, lease = make_interval(secs => ?) WHERE worker = ?"
 
 #: A worker that seems dead, and its last heartbeat.
 _Suspect = tuple[int, str | None]
@@ -64,7 +82,7 @@ class Recovery:
         own.on_heartbeat = self._follow_peers
 
     def check(self) -> bool:
-        """Recover the workers that have seemed dead for their whole grace. True: a worker was removed."""
+        """Recover the workers that have seemed dead for their whole grace. True: it has recovered one."""
         asked = time.monotonic()
         graces = self._find_suspects()
         now = time.monotonic()
@@ -111,14 +129,14 @@ class Recovery:
             if (found := row.fetchone()) is None:
                 self._connection.execute(_DISCONNECT, (suspect[0], lease.LEASE))
                 return False
-            worker = Worker(*found)
-            departure = changing.recover(worker)
-            self._connection.execute(lease.FORGET, (worker.id,))
-        _LOG.warning(
-            "A worker died; its jobs were requeued. worker=%d host=%s pid=%d jobs=%d",
-            worker.id,
-            worker.host,
-            worker.pid,
-            departure.requeued,
-        )
+            worker, wait = Worker(*found), lease.LEASE + STOP_TIME
+            held = self._connection.execute(_HELD, (wait, worker.id, *receipts_of(worker.id))).fetchall()
+            movable = [(seq, receipt) for seq, receipt, must_wait in held if not must_wait]
+            if len(movable) < len(held):
+                text, requeued = _PARTLY_RECOVERED, changing.recover_some(worker, movable)
+                self._connection.execute(_POSTPONE, (wait, worker.id))
+            else:
+                text, requeued = _RECOVERED, changing.recover(worker).requeued
+                self._connection.execute(lease.FORGET, (worker.id,))
+        _LOG.warning(text, worker.id, worker.host, worker.pid, requeued)
         return True

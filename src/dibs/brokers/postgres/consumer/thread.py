@@ -138,6 +138,7 @@ class ConsumerThread:
             is_closing, has_reconnected = self._requests.is_closing, False
             try:
                 if self._session.connection.is_closed:
+                    mailbox.end_lease(self._session.lease.end_after_loss())
                     self._reconnect()
                     has_reconnected = True
                 if is_closing:
@@ -407,6 +408,7 @@ class ConsumerThread:
         self._next_comparison = time.monotonic() + lease.LEASE
         self._polling.hurry()
         self._mailbox.keep_only(held)
+        self._mailbox.renew(session.lease.end)
         self._mailbox.outage = None
         if is_same:
             _LOG.info("Connected to PostgreSQL again. broker=%s", self._database.location)
@@ -433,6 +435,7 @@ class ConsumerThread:
             self._session.connection.close()
         if self._session.connection.is_closed:
             mailbox.outage = error
+            mailbox.end_lease(self._session.lease.end_after_loss())
             self._warn(error)
         else:
             self._next_comparison = 0.0  # a part of a claim may have been committed

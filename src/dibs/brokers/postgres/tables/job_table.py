@@ -122,7 +122,7 @@ SELECT {_ID_AND_QUEUE} FROM job
 WHERE (SELECT count(dibs_sort_requeued_1(queue, lane, first, CAST(?1 AS jsonb) ->> queue)) FROM lanes) >= 0
 """
 _REQUEUE = _IN_ORDER.format(f"""
-UPDATE dibs_states SET state = {READY}, started = NULL, {_GIVEN_BACK}
+UPDATE dibs_states SET state = {READY}, started = NULL, returns = returns + ?4, {_GIVEN_BACK}
 WHERE seq = ANY(?2) AND receipt = (CAST(?3 AS bigint[]))[array_position(?2, seq)]
 """)
 # Served by dibs_running: one worker's receipts are a range.
@@ -406,7 +406,7 @@ class PostgresJobTable(JobTable):
         if settlement.buried:
             connection.executemany(_BURY, settlement.buried)
         if settlement.released:
-            self._give_back(connection, _REQUEUE, *zip(*settlement.released, strict=True))
+            self._give_back(connection, _REQUEUE, *zip(*settlement.released, strict=True), 0)
         return True
 
     def tally(self, connection: Connection, sums: MinuteSums) -> list[Begun]:
@@ -422,8 +422,10 @@ class PostgresJobTable(JobTable):
                 begun.append(Begun(minute, queue))
         return begun
 
-    def requeue(self, connection: Connection, receipts: Collection[Receipt]) -> dict[str, str]:
-        return dict(self._give_back(connection, _REQUEUE, *zip(*receipts, strict=True))) if receipts else {}
+    def requeue(self, connection: Connection, receipts: Collection[Receipt], *, has_died: bool) -> dict[str, str]:
+        if not receipts:
+            return {}
+        return dict(self._give_back(connection, _REQUEUE, *zip(*receipts, strict=True), int(has_died)))
 
     def requeue_worker(self, connection: Connection, worker: int, most: int, *, has_died: bool) -> dict[str, str]:
         return dict(self._give_back(connection, _REQUEUE_WORKER, int(has_died), *receipts_of(worker), most))

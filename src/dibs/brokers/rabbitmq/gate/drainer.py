@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.amqp.election import CandidateLink
 from dibs.brokers.rabbitmq.gate.consumer.reporter import Reporter
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
-from dibs.brokers.rabbitmq.gate.protocol import Assignment, Offer, WorkOrder
+from dibs.brokers.rabbitmq.gate.protocol import Assignment, Offer, Report, WorkOrder
 from dibs.errors import BrokerError, BrokerUnavailable
 
 #: Seconds that a takeover may last while its leader keeps sending orders, and between checks for errors.
@@ -83,6 +83,12 @@ class Drainer:
 
     def on_connection(self, *, is_open: bool) -> None:
         self._is_lost |= not is_open
+
+    def on_stored(self, report: Report) -> None:
+        """Do nothing: `_take` waits for its reports."""
+
+    def on_silence(self) -> None:
+        """Do nothing: each step has its own timeout."""
 
     async def _take(self, _: AmqpConnection) -> list[Assignment]:
         self._offer, self._last_order_at = replace(self._offer, room=BATCH), time.monotonic()

@@ -48,6 +48,8 @@ class Hold(_Fields, frozen=True):
     returns: int = 0
     #: Its run is over, so a new call must not be skipped.
     is_over: bool = False
+    #: It has `on_lost="stop"`.
+    stops: bool = False
 
 
 class Offer(_Fields, frozen=True):
@@ -97,7 +99,7 @@ class Report(_Fields, frozen=True, tag="report"):
     ended: list[str] = []
     #: The tokens that it releases or ends before their runs, as when it had no room for them.
     declined: list[str] = []
-    #: The tokens that it has held since an earlier connection.
+    #: The tokens that it has held since an earlier connection, or since its lease ended.
     lost: list[str] = []
     #: The ordered jobs in `ended` whose retries are stored, each with its `Keys.limit_key`.
     retried: dict[str, str] = {}
@@ -107,12 +109,16 @@ class Report(_Fields, frozen=True, tag="report"):
     outdated: list[str] = []
     #: The jobs in `ended` that have fanned out and cover their children.
     covering: list[str] = []
+    #: A random name that the worker keeps over its connections; "" before 0.7.0.
+    worker: str = ""
 
 
 class Gone(_Fields, frozen=True, tag="gone"):
     """A worker has left or died. It goes through the queue of reports, so that it follows the worker's last one."""
 
     inbox: str
+    #: The worker has sent this itself, so its runs have ended.
+    has_left: bool = False
 
 
 class Barrier(_Fields, frozen=True, tag="marker"):
@@ -199,6 +205,8 @@ class WorkOrder(_Fields, frozen=True, tag="order"):
     #: Waiting jobs of one task to compare with its declaration, by token.
     batch: dict[str, Message] = {}
     plain_question: PlainQuestion | None = None
+    #: The tokens of `Report.lost` that have ended or gone to another worker. None for a leader before 0.7.0.
+    taken: list[str] | None = None
 
 
 class MemberQuery(_Fields, frozen=True):

@@ -74,6 +74,8 @@ class PublishBatch:
         self.levels = max((each.steps.bit_length() for each in later.values()), default=0)
         self.largest_bytes = max((len(envelope.body) for envelope in envelopes), default=0)
         self.on_over: Callable[[], object] = bool  # replaced when it is submitted
+        #: If it is set, the batch is recalled instead of being sent again, and this is called.
+        self.on_recalled: Callable[[], None] | None = None
         self.states = bytearray(len(envelopes))
         #: Messages that were sent and never answered. They may be stored.
         self.doubtful: set[int] = set()

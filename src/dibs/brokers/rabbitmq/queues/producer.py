@@ -125,10 +125,12 @@ class RabbitProducer:
             self.link.post(self._recall, batch)
 
     def recall_unsent(self, batch: PublishBatch, on_recalled: Callable[[], None]) -> None:
-        """Recall a batch and call `on_recalled`, unless the batch has ended or waits for a confirm."""
+        """Recall a batch that has not ended, and call `on_recalled`. First wait for a confirm that may still come."""
 
         def recall() -> None:
-            if not batch.is_over and PublishState.SENT not in batch.states:
+            if PublishState.SENT in batch.states:
+                batch.on_recalled = on_recalled
+            elif not batch.is_over:
                 self._recall(batch)
                 on_recalled()
 
@@ -276,6 +278,10 @@ class RabbitProducer:
         """Queue a batch's unconfirmed messages for `_pump`, or declare its queues and try its size first."""
         if self._publisher is None or batch.is_over:
             return  # `_open_channel` advances it later
+        if batch.on_recalled is not None:
+            self._recall(batch)
+            batch.on_recalled()
+            return
         connection, largest = self._publisher.channel.connection, batch.largest_bytes
         if (limit := connection.size_limit) is not None and largest > limit:
             self._fail(batch, batch.too_large(self.link.location, limit))

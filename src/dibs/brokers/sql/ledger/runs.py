@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from dibs.brokers.sql.workers import Worker, receipts_of
+from dibs.brokers.sql.workers import Receipt, Worker, receipts_of
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import insert_into
 from dibs.brokers.tables.states import DEAD, RUNNING
@@ -48,6 +48,11 @@ WHERE seq IN (SELECT seq FROM dibs_jobs WHERE state = {RUNNING} AND receipt BETW
               ORDER BY receipt, seq LIMIT ?)
     AND started IS NOT NULL
 """
+# Served by the primary key.
+_ADD_ONE_LOST = """
+INSERT INTO dibs_runs (job, attempt, started, ended, worker, outcome)
+SELECT id, attempt, started, ?, ?, 'lost' FROM dibs_jobs WHERE seq = ? AND receipt = ? AND started IS NOT NULL
+"""
 _LOG = "INSERT INTO dibs_notes (job, log) VALUES (?, ?) ON CONFLICT (job) DO UPDATE SET log = excluded.log"
 _NOTE = """
 INSERT INTO dibs_notes AS noted (job, progress, log)
@@ -70,6 +75,11 @@ def add_interrupted(connection: Connection, delivery: Delivery, run: Run, worker
 def add_lost(connection: Connection, worker: Worker, most: int, now: int) -> None:
     """Record the runs of a dead worker's first `most` jobs."""
     connection.execute(ADD_LOST, (now, worker.name, *receipts_of(worker.id), most))
+
+
+def add_some_lost(connection: Connection, worker: Worker, receipts: Iterable[Receipt], now: int) -> None:
+    """Record these runs of a dead worker."""
+    connection.executemany(_ADD_ONE_LOST, [(now, worker.name, *receipt) for receipt in receipts])
 
 
 def add_dead(connection: Connection, places: Iterable[tuple[int, str]]) -> None:

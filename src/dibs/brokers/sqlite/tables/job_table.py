@@ -125,7 +125,7 @@ RETURNING id, queue
 """
 # Served by the primary key.
 _REQUEUE = f"""
-UPDATE dibs_jobs SET state = {READY}, receipt = NULL, started = NULL
+UPDATE dibs_jobs SET state = {READY}, receipt = NULL, started = NULL, returns = returns + ?
 WHERE (seq, receipt) IN (SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]') FROM json_each(?))
 RETURNING id, queue
 """
@@ -315,8 +315,8 @@ class SqliteJobTable(fast_path.Inserts, JobTable):
         finally:
             connection.execute("PRAGMA secure_delete = ON")
 
-    def requeue(self, connection: Connection, receipts: Collection[Receipt]) -> dict[str, str]:
-        return dict(connection.execute(_REQUEUE, (json.dumps(list(receipts)),)).fetchall())
+    def requeue(self, connection: Connection, receipts: Collection[Receipt], *, has_died: bool) -> dict[str, str]:
+        return dict(connection.execute(_REQUEUE, (int(has_died), json.dumps(list(receipts)))).fetchall())
 
     def requeue_worker(self, connection: Connection, worker: int, most: int, *, has_died: bool) -> dict[str, str]:
         return dict(connection.execute(_REQUEUE_WORKER, (int(has_died), *receipts_of(worker), most)).fetchall())

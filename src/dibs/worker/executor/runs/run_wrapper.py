@@ -78,6 +78,11 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
         return not self._message.is_private
 
     @property
+    def is_stopped(self) -> bool:
+        """Whether the run must end because it is lost."""
+        return self._number in self._link.stopped
+
+    @property
     def worker(self) -> str:
         """The worker's name, `host:pid`."""
         return self._link.worker

@@ -70,12 +70,16 @@ class Cancels:
         self._signal = signal
         #: The time by which each run must have ended.
         self.deadlines: dict[int, float] = {}
+        #: See `CancelRuns.stopped`.
+        self.stopped: set[int] = set()
         self._wake_at = 0.0
 
-    def request(self, numbers: Collection[int], deadline: float) -> None:
+    def request(self, numbers: Collection[int], deadline: float, *, is_stop: bool = False) -> None:
         """Cancel these runs. They must have ended by `deadline`."""
         self.deadlines |= dict.fromkeys(numbers, deadline)
-        self._link.post(CancelRuns(list(self.deadlines)))
+        if is_stop:
+            self.stopped.update(numbers)
+        self._link.post(CancelRuns(list(self.deadlines), list(self.stopped)))
         self._wake_at = 0.0
 
     @property
@@ -99,3 +103,4 @@ class Cancels:
     def end(self, number: int) -> None:
         """Forget a run, if it is cancelled."""
         self.deadlines.pop(number, None)
+        self.stopped.discard(number)

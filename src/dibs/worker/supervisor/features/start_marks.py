@@ -39,7 +39,7 @@ class StartMarks:
         self._client = client
         #: By run number.
         self.requests: dict[int, _Request] = {}
-        #: The jobs of dead executors whose marks are on their way.
+        #: The jobs that will not start here, and whose marks are on their way.
         self.orphans: list[tuple[Delivery, Future[MarkAnswer]]] = []
 
     def on_frame(self, executor: ExecutorHandle, number: int) -> None:
@@ -54,9 +54,17 @@ class StartMarks:
     def adopt(self, executor: ExecutorHandle) -> None:
         """Take from a dead executor the jobs that may have a mark, and have neither started nor been cancelled."""
         for number in self.requests.keys() & executor.running.keys():
-            answer = self.requests.pop(number).answer
-            if answer is not None and number not in executor.cancels.deadlines:
-                self.orphans.append((executor.finish(number)[0], answer))
+            if number in executor.cancels.stopped or number not in executor.cancels.deadlines:
+                self.adopt_run(executor, number)
+            self.requests.pop(number, None)
+
+    def adopt_run(self, executor: ExecutorHandle, number: int) -> bool:
+        """Take a job whose run will not start, if it may have a mark. Return whether it was taken."""
+        request = self.requests.pop(number, None)
+        if request is None or request.answer is None:
+            return False
+        self.orphans.append((executor.finish(number)[0], request.answer))
+        return True
 
     def serve(self) -> None:
         """Pass on the new requests and answers. Call it after `receive`, which consumes the wake-up of an answer."""

@@ -1,17 +1,19 @@
 """A worker's gated jobs, from the leader's order to the report of their end.
 
 An end is reported after its retry or dead letter, its ledger entry, its `on_dead` jobs and its record in the log of
-flows are confirmed.
+flows are confirmed. The outcome of a lost job waits until the leader says whether the worker still has that job.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -22,7 +24,7 @@ from dibs.brokers.rabbitmq.gate.consumer.health import GateHealth
 from dibs.brokers.rabbitmq.gate.consumer.reporter import Reporter
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
-from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, WorkOrder
+from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, Report, WorkOrder
 from dibs.brokers.rabbitmq.queues.consumer.flow_outcomes import join_ends
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement, key_of
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
@@ -32,6 +34,8 @@ from dibs.brokers.rabbitmq.queues.consumer.retry_publisher import Republisher
 from dibs.errors import DibsError
 from dibs.model.keys import Declared, Terms, running_of
 from dibs.model.message import Delivery, now_ms
+
+_log = logging.getLogger("dibs.rabbitmq")
 
 #: Seconds for which `WorkOrder.has_more` stays valid. A live leader repeats it at every tick.
 _HINT_LIFETIME = 2 * TICK
@@ -64,6 +68,7 @@ class Participant:
         self._health = health
         #: Guards the next three attributes, which both threads write.
         self._lock = threading.RLock()
+        #: With their times of arrival. That is infinite for a job that `on_stored` must release.
         self._arrived: deque[tuple[float, Delivery]] = deque()
         #: How many more jobs the worker wants, and the number in the last report.
         self._room = self._reported_room = 0
@@ -79,6 +84,9 @@ class Participant:
         self._withheld: dict[str, asyncio.TimerHandle] = {}
         #: The receipts whose ends share one message to the log of flows, by the stand-in that publishes it.
         self._joined: dict[HeldMessage, list[HeldMessage]] = {}
+        #: The tokens of the lost jobs that have an outcome, and an event for each of the leader's answers.
+        self._doubtful: set[str] = set()
+        self._answered = asyncio.Event()
         self._republisher = Republisher(context.names, context.producer, self._advance, self._advance, mailbox.report)
         self._outcomes = OutcomeBatcher(context.producer, self._advance_all, lambda: len(self._receipts))
         self._leader: GateLeader | None = None
@@ -106,7 +114,7 @@ class Participant:
 
     @property
     def arrived_count(self) -> int:
-        """The number of deliveries that `take` would return at once."""
+        """The number of deliveries that wait for `take`."""
         return len(self._arrived)
 
     @property
@@ -132,8 +140,10 @@ class Participant:
     def take(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries, and offer the remaining room to the leader."""
         with self._lock:
-            deliveries = [self._arrived.popleft()[1] for _ in range(min(limit, len(self._arrived)))]
-            before, self._room = self._room, limit - len(deliveries)
+            deliveries: list[Delivery] = []
+            while self._arrived and len(deliveries) < limit and self._arrived[0][0] < math.inf:
+                deliveries.append(self._arrived.popleft()[1])
+            before, self._room = self._room, max(0, limit - len(deliveries) - len(self._arrived))
             if deliveries:
                 self._mailbox.adopt(deliveries)
             # Without a backlog the next tick is early enough, so plain jobs cause no reports.
@@ -165,12 +175,38 @@ class Participant:
 
     def on_connection(self, *, is_open: bool) -> None:
         if not is_open:
-            self._has_more_until = 0.0
-            self._decline_arrived(lambda *_: True)
-            self._mailbox.mark_lost(self._receipts.values())
+            self.on_silence()
         elif self._leader is None:
             self._leader = GateLeader(self._context)
             self._health.watch(self._leader.link)
+
+    def on_silence(self) -> None:
+        """Count all jobs as lost, and hold back the outcomes that are on their way."""
+        self._has_more_until = 0.0
+        self._decline_arrived(lambda *_: True)
+        self._worker_state.lose_all()
+        self._mailbox.mark_lost(self._receipts.values())
+        while self._joined:
+            self._republisher.suspend(self._joined.popitem()[0])
+        while self._withheld:
+            self._withheld.popitem()[1].cancel()
+        for token, receipt in self._receipts.items():
+            if receipt.is_over and token not in self._doubtful:
+                self._doubtful.add(token)
+                self._republisher.suspend(receipt)
+                self._outcomes.suspend(receipt)
+
+    def on_stored(self, report: Report) -> None:
+        """Let the jobs with `on_lost="stop"` start. From now on, any later leader knows that they may be running."""
+        if not self._arrived:
+            return
+        with self._lock:
+            now = time.monotonic()
+            for index, (at, delivery) in enumerate(self._arrived.copy()):
+                if at == math.inf and _token(delivery.receipt) in report.holds:
+                    self._arrived[index] = now, delivery
+                    self._mailbox.wake()
+                    asyncio.get_running_loop().call_later(PICKUP_TIMEOUT, self._check_pickup, now)
 
     def on_order(self, order: WorkOrder, jobs: Sequence[Assignment]) -> None:
         now, had_backlog, first = time.monotonic(), self.has_backlog, self._first
@@ -185,7 +221,7 @@ class Participant:
             for job in jobs:
                 if self._room > 0 and job.message.queue not in self._context.control.paused:
                     self._room -= 1
-                    self._arrived.append((now, self._to_delivery(job)))
+                    self._arrived.append((math.inf if job.hold.stops else now, self._to_delivery(job)))
                 else:
                     self._worker_state.decline(job.token)
             if jobs or had_backlog != self.has_backlog or first != self._first:
@@ -198,6 +234,8 @@ class Participant:
         self._store_withheld(order.over)
         for token in self._receipts.keys() & order.regained:
             self._mailbox.mark_redelivered(self._receipts[token])
+        if self._doubtful:
+            self._resolve_doubts(order)
         if cancelled := [self._receipts[token] for token in self._receipts.keys() & order.cancelled]:
             self._decline_arrived(lambda _, delivery: delivery.receipt in cancelled)
             self._mailbox.mark_cancelled(cancelled)
@@ -212,20 +250,11 @@ class Participant:
         for receipt, record in records:
             gated = self._receipts[token := _token(receipt)]
             receipt.replacement = replace(record, retried=token, position=record.position or gated.position)
-            self._worker_state.drop_keys(gated.dropped_keys)
-            if gated.pause:  # other workers must stop at once, not when the outcome is stored
-                self._worker_state.pause(token, gated.pause, now_ms())
-                self.reporter.report_now()
-        over = [*done, *(receipt for receipt, _ in records)]
-        for receipt in over:
-            receipt.is_over = True
-            token = _token(receipt)
-            if not self._receipts[token].keeps_keys and self._worker_state.mark_over(token):
-                self._withheld[token] = asyncio.get_running_loop().call_later(
-                    _OVER_TIMEOUT, self._store_withheld, [token]
-                )
-                self.reporter.report_soon()
-        self._advance_all(receipt for receipt in over if _token(receipt) not in self._withheld)
+        tokens = [*map(_token, done), *(_token(receipt) for receipt, _ in records)]
+        for token in tokens:
+            self._receipts[token].is_over = True
+        self._doubtful.update(self._worker_state.lost.intersection(tokens))
+        self._begin_storing([token for token in tokens if token not in self._doubtful])
         for receipt in released:
             if self._receipts[_token(receipt)].is_unstarted:
                 self._worker_state.decline(self._forget(receipt))
@@ -238,6 +267,9 @@ class Participant:
         self._decline_arrived(lambda *_: True)
         self.settle((), (), [receipt for receipt in self._receipts.values() if not receipt.is_over])
         try:
+            while self._doubtful:
+                self._answered.clear()
+                await self._answered.wait()
             if self._withheld:  # the leader may be leaving too, so wait only for the server's confirm
                 await self.reporter.flush()
                 self._store_withheld(list(self._withheld))
@@ -274,6 +306,40 @@ class Participant:
                 self._mailbox.wake()  # so that the worker offers its room again
         self.reporter.report_soon()
 
+    def _resolve_doubts(self, order: WorkOrder) -> None:
+        """Drop the outcomes of the jobs that the worker has lost for good, and store those of the regained ones."""
+        if order.taken is None:  # an older leader never says that a job is gone
+            self._worker_state.lost -= self._doubtful
+        elif dropped := [self._receipts[token] for token in self._doubtful.intersection(order.taken)]:
+            ids = ",".join(receipt.key[1] for receipt in dropped[:10] if receipt.key)
+            _log.warning(
+                "Jobs ended after the broker took them back; they run again. count=%d jobs=%s", len(dropped), ids
+            )
+            for receipt in dropped:
+                self._doubtful.remove(_token(receipt))
+                self._worker_state.give_back(self._forget(receipt))
+        regained = self._doubtful - self._worker_state.lost
+        self._doubtful -= regained
+        self._begin_storing(regained)
+        self._answered.set()
+
+    def _begin_storing(self, tokens: Collection[str]) -> None:
+        """Begin to store these outcomes, or go on after a doubt."""
+        for token in tokens:
+            gated = self._receipts[token]
+            if gated.replacement is not None:
+                self._worker_state.drop_keys(gated.dropped_keys)
+            if gated.pause:  # other workers must stop at once, not when the outcome is stored
+                self._worker_state.pause(token, gated.pause, now_ms())
+                gated.pause = 0
+                self.reporter.report_now()
+            if not gated.keeps_keys and self._worker_state.mark_over(token):
+                self._withheld[token] = asyncio.get_running_loop().call_later(
+                    _OVER_TIMEOUT, self._store_withheld, [token]
+                )
+                self.reporter.report_soon()
+        self._advance_all(self._receipts[token] for token in tokens if token not in self._withheld)
+
     def _store_withheld(self, tokens: Sequence[str]) -> None:
         due = [token for token in tokens if token in self._withheld]
         for token in due:
@@ -281,7 +347,7 @@ class Participant:
         self._advance_all(self._receipts[token] for token in due)
 
     def _advance(self, receipt: HeldMessage) -> None:
-        receipts = self._joined.pop(receipt, [receipt])
+        receipts = [receipt] if receipt.is_gated else self._joined.pop(receipt, [])
         for each in receipts:
             each.replacement = None
         self._advance_all(receipts)
@@ -290,6 +356,9 @@ class Participant:
         """Take the next step of each outcome. The step's confirm calls this method again."""
         unrecorded, ends = [], []
         for receipt in receipts:
+            token = _token(receipt)
+            if token in self._doubtful or self._receipts.get(token) is not receipt:
+                continue  # a late confirm for a lost job
             if receipt.replacement is None and receipt.entry is None and receipt.follow_ups:
                 receipt.replacement, *receipt.follow_ups = receipt.follow_ups
             if receipt.replacement is not None and receipt.replacement.is_end:
@@ -299,11 +368,11 @@ class Participant:
             elif receipt.entry is not None:
                 unrecorded.append(receipt)
             else:
-                gated = self._receipts[_token(receipt)]
+                gated = self._receipts[token]
                 if gated.on_acknowledged is not None:
-                    self._worker_state.after_end(_token(gated), gated.on_acknowledged)
+                    self._worker_state.after_end(token, gated.on_acknowledged)
                 if gated.is_unstarted:
-                    self._worker_state.return_start(_token(gated))
+                    self._worker_state.return_start(token)
                 keeps_place = gated.is_retried and gated.position > 0
                 self._worker_state.end(self._forget(receipt), keeps_place=keeps_place, keeps_keys=gated.keeps_keys)
         if unrecorded:

@@ -10,6 +10,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
+from dibs.brokers.rabbitmq.amqp.lease import Lease
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.consumer.worker_state import WorkerState
 from dibs.brokers.rabbitmq.gate.context import GateContext
@@ -31,6 +32,8 @@ from dibs.brokers.rabbitmq.gate.protocol import (
 _IN_FLIGHT = 2
 #: Seconds without a confirm after which the channel is replaced.
 _CONFIRM_TIMEOUT = 10.0
+#: The most steps of the lease between two reports. It matters only with a very short heartbeat.
+_RENEWAL_STEPS = 4
 
 
 class Recipient(Protocol):
@@ -48,9 +51,19 @@ class Recipient(Protocol):
         """Handle the opening or the loss of the inbox."""
         ...
 
+    def on_stored(self, report: Report) -> None:
+        """Handle the confirm of a report."""
+        ...
+
+    def on_silence(self) -> None:
+        """Handle the end of the lease: no report was stored for so long that a leader may count it as gone."""
+        ...
+
 
 class Reporter:
     """Pass `serve` to a `CandidateLink`. All methods run on its I/O thread."""
+
+    _lease: Lease
 
     def __init__(self, context: GateContext, recipient: Recipient) -> None:
         self._context = context
@@ -59,7 +72,7 @@ class Reporter:
         #: Seconds that the last confirm took.
         self.latency = 0.0
         self._publisher: Publisher[tuple[Report | None, float]] | None = None
-        self._is_changed = self._is_rejected = self._is_blocked = False
+        self._is_changed = self._is_rejected = False
         self._answered = asyncio.Event()
 
     @property
@@ -69,7 +82,7 @@ class Reporter:
 
     async def serve(self, connection: AmqpConnection) -> None:
         """Open an inbox, and report until the connection is lost."""
-        self._block(is_blocked=False)
+        self._lease = Lease(connection, self._recipient.on_silence)
         connection.watch_alarms(lambda _: self._block(is_blocked=True), lambda: self._block(is_blocked=False))
         await self._context.declare(connection)
         self.worker_state.reconnect(await open_inbox(connection, self._context.names, self._on_signal))
@@ -111,25 +124,26 @@ class Reporter:
 
     async def leave(self, connection: AmqpConnection) -> None:
         """Send the last report. A job that it still holds counts as lost with its worker."""
-        if self._is_blocked and not self.worker_state.ended:
+        if self._lease.is_blocked and not self.worker_state.ended:
             return  # no job has ended, so do not wait for the alarm to clear
         await self.flush()
         self._publisher = None
-        await publish_confirmed(connection, [to_reports(Gone(self.worker_state.inbox), self._context.names)])
+        gone = Gone(self.worker_state.inbox, has_left=True)
+        await publish_confirmed(connection, [to_reports(gone, self._context.names)])
 
     async def _report_until_rejected(self, connection: AmqpConnection) -> None:
         publisher = self._publisher = await Publisher.open(connection, self._on_answer, self._report_changes)
         self._is_rejected = False
         self.report_now()
         while not self._is_rejected:
-            await asyncio.sleep(TICK)
+            await asyncio.sleep(min(TICK, _RENEWAL_STEPS * self._lease.step))
             publisher.channel.check()
             self._is_rejected |= any(time.monotonic() - sent > _CONFIRM_TIMEOUT for _, sent in publisher.pending())
             self.report_soon()
         await publisher.channel.close()  # RabbitMQ 3.10 keeps asking a dead leader on the same channel
 
     def _block(self, *, is_blocked: bool) -> None:
-        self._is_blocked = is_blocked
+        self._lease.is_blocked = is_blocked
 
     def _report_changes(self) -> None:
         if self._is_changed and self._publisher is not None and self._publisher.pending_count < _IN_FLIGHT:
@@ -141,7 +155,9 @@ class Reporter:
         if state != PublishState.STORED:
             self._is_rejected = True
         elif report is not None:
+            self._lease.renew(sent)
             self.worker_state.confirm(report)
+            self._recipient.on_stored(report)
         self._answered.set()
 
     def _on_signal(self, signal: Signal) -> None:

@@ -8,6 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, KeyPause, Number, Offer, Report, WorkOrder
+from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 
 #: The largest report. Amazon MQ allows messages of 512 KiB by default.
 _REPORT_BYTES = 500 * 1024
@@ -32,29 +33,36 @@ class WorkerState:
         self._outdated: set[str] = set()
         self._covering: set[str] = set()
         self._on_confirmed: dict[str, Callable[[], None]] = {}
-        self._serial = 0
+        self._name, self._serial = new_token(), 0
         self._declined: list[str] = []
-        self._lost: set[str] = set()
+        #: See `Report.lost`.
+        self.lost: set[str] = set()
 
     def reconnect(self, inbox: str) -> None:
         """Begin with a new inbox, which no leader knows."""
-        self.inbox, self.seen, self._lost = inbox, (0, 0), set(self.holds)
-        self._on_confirmed.clear()  # other workers may have these jobs by now
+        self.inbox, self.seen = inbox, (0, 0)
+        self.lose_all()
+
+    def lose_all(self) -> None:
+        """Record that other workers may have its jobs, until the leader says otherwise."""
+        self.lost = set(self.holds)
+        self._on_confirmed.clear()
 
     def accept(self, order: WorkOrder) -> list[Assignment] | None:
         """Return the jobs of an order that are new here, or None if it is a late order of a former leader."""
         if order.number <= self.seen:
             return None
         self.seen = order.number
-        self._lost.difference_update(order.regained)
+        self.lost.difference_update(order.regained)
         jobs = [job for job in order.jobs if job.token not in self.holds and job.token not in self.ended]
         self.holds.update((job.token, job.hold) for job in jobs)
         return jobs
 
     def mark_over(self, token: str) -> bool:
-        """Mark a run as over. Return whether the leader must know that before the outcome is stored."""
+        """Mark a run as over. Return whether the leader must still learn that before the outcome is stored."""
         hold = self.holds[token]
-        if hold.keys is None or not (hold.keys.skips or hold.keys.follows):  # a follow-up's task may skip
+        may_skip = hold.keys is not None and (hold.keys.skips or hold.keys.follows)  # a follow-up's task may too
+        if hold.is_over or not may_skip:
             return False
         self.holds[token] = replace(hold, is_over=True)
         return True
@@ -69,14 +77,12 @@ class WorkerState:
         self._outdated.update(keys)
 
     def return_start(self, token: str) -> None:
-        """Give back the start of a job that ends in the same report. That of a lost job may be another worker's."""
-        if token not in self._lost:
-            self._declined.append(token)
+        """Give back the start of a job that ends in the same report."""
+        self._declined.append(token)
 
     def after_end(self, token: str, function: Callable[[], None]) -> None:
         """Call a function when a report with this job's end is confirmed, unless the job is lost before that."""
-        if token not in self._lost:
-            self._on_confirmed[token] = function
+        self._on_confirmed[token] = function
 
     def end(self, token: str, *, keeps_place: bool = False, keeps_keys: bool = False) -> None:
         """End a job. Its outcome must be confirmed by now.
@@ -93,7 +99,7 @@ class WorkerState:
     def give_back(self, token: str) -> None:
         """Release a job, so that it waits again in its old position."""
         self.holds.pop(token, None)
-        self._lost.discard(token)
+        self.lost.discard(token)
 
     def decline(self, token: str) -> None:
         """Release a job that the worker has not started."""
@@ -112,11 +118,12 @@ class WorkerState:
             holds=dict(self.holds),
             ended=list(self.ended),
             declined=declined,
-            lost=list(self._lost),
+            lost=list(self.lost),
             retried=dict(self._retried),
             pauses=list(self._pauses),
             outdated=list(self._outdated),
             covering=list(self._covering),
+            worker=self._name,
         )
         room = offer.room if offer.takes else min(offer.room, _count_fitting(report))
         self.is_full = room == 0 < offer.room

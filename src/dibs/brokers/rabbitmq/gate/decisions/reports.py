@@ -1,4 +1,4 @@
-"""Applies the workers' reports and departures to the jobs, and decides when a report is acknowledged.
+"""Applies the workers' reports to the jobs, and decides when a report is acknowledged.
 
 A worker's newest report stays unacknowledged, so that the next leader knows the worker.
 """
@@ -9,11 +9,10 @@ from collections import deque
 
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
+from dibs.brokers.rabbitmq.gate.decisions.departures import Departures
 from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
-from dibs.brokers.rabbitmq.gate.decisions.renewals import Renewals
 from dibs.brokers.rabbitmq.gate.decisions.takeover import Takeover
-from dibs.brokers.rabbitmq.gate.flows.releases import is_member_token
 from dibs.brokers.rabbitmq.gate.leader.rate_state import RateLimiter
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer
 from dibs.brokers.rabbitmq.gate.protocol import Gone, Report
@@ -32,7 +31,7 @@ class ReportHandler:
         takeover: Takeover,
         merger: Merger,
         debouncer: Debouncer,
-        renewals: Renewals,
+        departures: Departures,
         covers: Covers,
     ) -> None:
         self._lifecycle = lifecycle
@@ -42,7 +41,7 @@ class ReportHandler:
         self._takeover = takeover
         self._merger = merger
         self._debouncer = debouncer
-        self._renewals = renewals
+        self._departures = departures
         self._covers = covers
         #: The receipts of replaced reports, each with its tick.
         self._spent: deque[tuple[int, object]] = deque()
@@ -78,28 +77,7 @@ class ReportHandler:
 
     def on_gone(self, gone: Gone, receipt: object) -> None:
         """Remove a worker, and let its jobs wait again."""
-        self._remove(gone.inbox)
-        self._spent.append((self._lifecycle.ticks, receipt))
-
-    def _remove(self, inbox: str) -> None:
-        if (peer := self._registry.peers.get(inbox)) is None:
-            return
-        self._spent.append((self._lifecycle.ticks, peer.receipt))
-        for token, hold in peer.report.holds.items():
-            # The result is the same if the next leader reads the report again.
-            self._renewals.count_returns(token, hold.returns + 1)
-        # It may have stored a retry without reporting it.
-        orders = self._waitlist.orders
-        ordered = (hold for token, hold in peer.holds.items() if token in orders or not self._takeover.is_complete)
-        self._ordering.close([hold.keys.limit_key for hold in ordered if hold.keys and hold.keys.limit])
-        self._debouncer.close(peer, peer.holds)
-        self._covers.bridge(peer, peer.holds)
-        self._limiter.forget_starts(tokens := self._registry.remove(peer))
-        # A takeover reads the log before it merges a call into any of these jobs.
-        if orphans := [token for token in tokens if self._takeover.is_complete or is_member_token(token)]:
-            self._lifecycle.hold_orphans(orphans)
-        for token in tokens:
-            self._lifecycle.let_wait(token)
+        self._retire(self._departures.on_gone(gone, receipt))
 
     def restart_lingering(self) -> None:
         """Count the replaced reports as new. The takeover is complete, so their jobs are acknowledged only now."""
@@ -107,6 +85,10 @@ class ReportHandler:
 
     def tick(self) -> None:
         """Acknowledge the replaced reports that no successor needs."""
+        self._retire(self._departures.tick())
         may_acknowledge = self._takeover.is_complete and not self._limiter.has_unapplied_pauses
         while may_acknowledge and self._spent and self._spent[0][0] + _LINGER <= self._lifecycle.ticks:
             self._step.acknowledged.append(self._spent.popleft()[1])
+
+    def _retire(self, receipts: list[object]) -> None:
+        self._spent += [(self._lifecycle.ticks, receipt) for receipt in receipts]

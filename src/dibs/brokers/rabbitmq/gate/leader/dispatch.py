@@ -14,6 +14,7 @@ from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold
 from dibs.model.keys import Keys, mark_undeclared
+from dibs.model.lost_runs import stops_when_lost
 from dibs.model.message import Message
 
 #: The approximate maximum bytes of jobs that one step loads for its orders, and for its copies.
@@ -118,7 +119,8 @@ class Dispatcher:
                 message = mark_undeclared(message, declared)  # otherwise the header needs no decoding
         # A retry arrives after the jobs that share its position, and must still precede them.
         position = (job.position or job.place) - 1 if job.token in self._waitlist.orders else 0
-        self._registry.assign(peer, Assignment(job.token, Hold(keys, message.returns), message, position))
+        hold = Hold(keys, message.returns, stops=needs_keys and stops_when_lost(message))
+        self._registry.assign(peer, Assignment(job.token, hold, message, position))
         self._budget -= job.size_bytes
 
 

@@ -19,6 +19,7 @@ from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope, reach_queue
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.election import CandidateLink, subscribe
+from dibs.brokers.rabbitmq.amqp.lease import stop_delay
 from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.amqp.publisher import Publisher, PublishState
 from dibs.brokers.rabbitmq.gate import protocol
@@ -129,7 +130,12 @@ class _Term:
         silence = max(RESIGN_AFTER, _SILENT_BEATS * heartbeat(context.address))
         worker = f"{socket.gethostname()}:{os.getpid()}"
         self.state = LeaderState(
-            backlog, context.control, worker=worker, max_silence=silence, has_ledger=context.has_ledger
+            backlog,
+            context.control,
+            worker=worker,
+            max_silence=silence,
+            stop_ticks=math.ceil(stop_delay(heartbeat(context.address)) / TICK),
+            has_ledger=context.has_ledger,
         )
         self._pass_log = PassLog(context, connection)
         self.news, self._answered, self._finished = asyncio.Event(), asyncio.Event(), asyncio.Event()

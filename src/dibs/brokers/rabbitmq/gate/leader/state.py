@@ -8,10 +8,13 @@ from __future__ import annotations
 
 from typing import assert_never
 
+from msgspec.structs import replace
+
 from dibs.brokers.rabbitmq.gate.decisions.barriers import Asked, Barriers, Change, Draining, Orphans
 from dibs.brokers.rabbitmq.gate.decisions.cancelling import GateCanceller
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers
 from dibs.brokers.rabbitmq.gate.decisions.debouncing import Debouncer
+from dibs.brokers.rabbitmq.gate.decisions.departures import Departures
 from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.decisions.merging import Merger
 from dibs.brokers.rabbitmq.gate.decisions.reconciling import Passes, UnreleasedMembers
@@ -25,7 +28,7 @@ from dibs.brokers.rabbitmq.gate.leader.answers import Answers
 from dibs.brokers.rabbitmq.gate.leader.backlog import GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.dispatch import Dispatcher
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Limits, Waitlist
-from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import (
     Answer,
     Barrier,
@@ -36,6 +39,7 @@ from dibs.brokers.rabbitmq.gate.protocol import (
     Report,
     RevisedJobs,
     Signal,
+    WorkOrder,
 )
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp, new_token
@@ -48,9 +52,16 @@ class LeaderState:
     """One term. A receipt is any value but None by which the caller acknowledges a delivery."""
 
     def __init__(
-        self, backlog: GateBacklog, control: ControlState, *, worker: str, max_silence: int, has_ledger: bool = True
+        self,
+        backlog: GateBacklog,
+        control: ControlState,
+        *,
+        worker: str,
+        max_silence: int,
+        stop_ticks: int,
+        has_ledger: bool = True,
     ) -> None:
-        """`worker` names this process in the ledger. See `WorkerRegistry` for `max_silence`."""
+        """`worker` names this process in the ledger. `WorkerRegistry` and `Departures` explain the numbers."""
         name = new_token()
         self._step = LeaderStep()
         self.flows = FlowState(name, backlog.database, control, self, worker=worker)
@@ -70,8 +81,11 @@ class LeaderState:
         self.passes = Passes(self._lifecycle, self._barriers, self._rewriter, unreleased, has_ledger=has_ledger)
         self._answers = Answers(backlog, self.registry, waitlist, self.flows, self._covers, control, self.passes)
         self._renewals = Renewals(self._lifecycle, self.flows, self.takeover)
+        departures = Departures(
+            self._lifecycle, limiter, self.takeover, self._debouncer, self._renewals, self._covers, stop_ticks
+        )
         self._reports = ReportHandler(
-            self._lifecycle, limiter, self.takeover, self._merger, self._debouncer, self._renewals, self._covers
+            self._lifecycle, limiter, self.takeover, self._merger, self._debouncer, departures, self._covers
         )
         #: Ticks since the last message from the queue of reports.
         self._silence = 0
@@ -186,9 +200,20 @@ class LeaderState:
             if peer.is_gone:
                 step.to_reports.append(Gone(peer.inbox))
             else:
-                order.regained[:] = [token for token in order.regained if token in self._lifecycle.backlog.jobs]
-                step.to_inboxes.append((peer.inbox, order))
+                step.to_inboxes.append((peer.inbox, self._judge_lost(peer, order) if peer.report.lost else order))
         return step
+
+    def _judge_lost(self, peer: Peer, order: WorkOrder) -> WorkOrder:
+        """Return an order that says which of a worker's lost jobs it still has, as far as that is known."""
+        lifecycle, regained, taken = self._lifecycle, list[str](), list[str]()
+        for token in peer.report.lost if self.takeover.is_complete else ():
+            if token in lifecycle.ended or not self.registry.is_only_holder(peer, token):
+                taken.append(token)
+            elif token not in lifecycle.backlog.jobs:
+                taken += [] if self.flows.releases.has_more else [token]
+            elif token not in lifecycle.orphans:  # otherwise its end may be unread
+                regained.append(token)
+        return replace(order, regained=regained, taken=taken)
 
     def _decide(self, now: int, *, is_full: bool) -> None:
         lifecycle, control = self._lifecycle, self._lifecycle.control

@@ -64,6 +64,8 @@ class Peer:
 
     def __init__(self, report: Report) -> None:
         self.inbox = report.inbox
+        #: The same for all connections of one worker.
+        self.worker = report.worker or report.inbox
         self.report = report
         #: The delivery of `report`. It stays unacknowledged, so that the next leader knows this worker.
         self.receipt: object = None
@@ -114,7 +116,8 @@ class WorkerRegistry:
         self._waitlist = waitlist
         self._max_silence = max_silence
         self.peers: dict[str, Peer] = {}
-        #: The peers that hold each token. There are several only after a lost connection.
+        #: The peers that hold each token. There are several only after a lost connection. A removed
+        #: peer stays here until its runs with `on_lost="stop"` must have ended.
         self.holders: dict[str, list[Peer]] = {}
         #: The held token of each unique key.
         self._unique: dict[str, str] = {}
@@ -170,14 +173,35 @@ class WorkerRegistry:
         peer.unseen = {token: number for token, number in peer.unseen.items() if number > report.seen}
         for token in report.holds.keys() - peer.holds.keys():
             self._hold(peer, token, report.holds[token])
-        return self._free(peer, list(peer.holds.keys() - report.holds.keys() - peer.unseen.keys()))
+        return self.free(peer, list(peer.holds.keys() - report.holds.keys() - peer.unseen.keys()))
 
-    def remove(self, peer: Peer) -> list[str]:
-        """Remove a peer, and return the tokens that it held."""
+    def remove(self, peer: Peer) -> None:
+        """Remove a peer. It holds its tokens until `free`."""
         del self.peers[peer.inbox]
         self.are_standings_outdated = True
         self._collect_limits()
-        return self._free(peer, list(peer.holds))
+
+    def free(self, peer: Peer, tokens: list[str]) -> list[str]:
+        """Take these tokens from a peer, and return them."""
+        for token in tokens:
+            self.holders[token].remove(peer)
+            if not self.holders[token]:
+                del self.holders[token]
+            if (keys := peer.holds.pop(token).keys) is not None:
+                self._waitlist.free(keys)
+                if self._unique.get(keys.unique) == token:
+                    del self._unique[keys.unique]
+        return tokens
+
+    def is_only_holder(self, peer: Peer, token: str) -> bool:
+        """Tell whether no other worker holds one of a peer's tokens."""
+        return all(other.worker == peer.worker for other in self.holders[token])
+
+    def has_returned(self, gone: Peer) -> bool:
+        """Tell whether the worker of a removed peer has reported since, and so has said itself what it holds."""
+        return any(
+            each.worker == gone.worker and each.report.serial > gone.report.serial for each in self.peers.values()
+        )
 
     def assign(self, peer: Peer, job: Assignment) -> None:
         """Add a job to a peer's next order."""
@@ -205,9 +229,8 @@ class WorkerRegistry:
         orders, number = [], (self.term, self._count)
         for peer in self.peers.values():
             if self.term and (peer.needs_order or peer.assigned or peer.cancelled):
-                regained = [token for token in peer.report.lost if self.holders.get(token) == [peer]]
                 order = WorkOrder(
-                    number, peer.assigned, peer.has_more, peer.cancelled, regained, peer.over, peer.first
+                    number, peer.assigned, peer.has_more, peer.cancelled, over=peer.over, first=peer.first, taken=[]
                 )
                 orders.append((peer, peer.code.complete(order)))
                 peer.needs_order, peer.assigned, peer.cancelled = False, [], []
@@ -228,14 +251,3 @@ class WorkerRegistry:
             if hold.keys.unique and not hold.keys.is_member:
                 self._unique[hold.keys.unique] = token
         self._waitlist.remove(token)
-
-    def _free(self, peer: Peer, tokens: list[str]) -> list[str]:
-        for token in tokens:
-            self.holders[token].remove(peer)
-            if not self.holders[token]:
-                del self.holders[token]
-            if (keys := peer.holds.pop(token).keys) is not None:
-                self._waitlist.free(keys)
-                if self._unique.get(keys.unique) == token:
-                    del self._unique[keys.unique]
-        return tokens

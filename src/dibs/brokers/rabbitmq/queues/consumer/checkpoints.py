@@ -134,10 +134,9 @@ class HeldCheckpoints:
             self._link().post(job.queue.stop)
         latest = outcome.message if isinstance(outcome, RetryIn) else message
         is_changed = latest.headers.get(CHECKPOINT) != job.published.headers[CHECKPOINT]
-        # The copy of a lost plain job waits for its redelivery. That of a gated job would end another worker's run.
-        if isinstance(outcome, Released) and (not is_changed or (is_lost and hold.is_gated)):
+        if isinstance(outcome, Released) and not is_changed:
             return None
-        if job.queue is not None and not (is_lost and hold.is_gated):
+        if job.queue is not None:
             hold.on_acknowledged = partial(self._delete, self._link(), job, job.queue)
         if not (is_lost or isinstance(outcome, Done)):
             job.delivery = replace(job.delivery, message=latest)

@@ -150,7 +150,7 @@ class RabbitConsumer:
         """Record outcomes. See `Consumer.settle`.
 
         A retry or dead letter is confirmed before its delivery is acknowledged, so a crash can duplicate it but not
-        lose it. The outcome of a lost delivery is kept until its redelivery.
+        lose it. The outcome of a lost delivery is kept until the job returns to this worker.
         """
         self._check_process()
         held: list[tuple[HeldMessage, Message, Outcome]] = []
@@ -165,7 +165,7 @@ class RabbitConsumer:
             if hold.is_gated and uses_no_start(delivery, outcome):
                 hold.is_unstarted = True
             if self._marks.asked or STARTED in message.headers:
-                message = self._marks.settle(hold, message, outcome, is_lost=is_lost)
+                message = self._marks.settle(hold, message, outcome)
             if self._checkpoints.jobs and (
                 interruption := self._checkpoints.settle(hold, message, outcome, is_lost=is_lost)
             ):

@@ -21,7 +21,9 @@ from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import MAX_PREFETCH, MOST_CONSUMERS
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.deliveries import RawDelivery
+from dibs.brokers.rabbitmq.amqp.lease import keep_lease, stop_delay
 from dibs.brokers.rabbitmq.amqp.link import AmqpLink
+from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Entry, ReleaseSeen
 from dibs.brokers.rabbitmq.ledger.long_runs import LongRuns
@@ -31,7 +33,7 @@ from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession, HeldMessage, Replacement, key_of
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
 from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT, RoundRobin, StrictOrder
-from dibs.brokers.rabbitmq.queues.consumer.recovery import add_earlier
+from dibs.brokers.rabbitmq.queues.consumer.recovery import add_earlier, delayed_copy, may_still_run
 from dibs.brokers.rabbitmq.queues.consumer.renewal import Renewal
 from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
 from dibs.brokers.rabbitmq.queues.consumer.subscription import Subscription, serve_apart
@@ -47,7 +49,7 @@ from dibs.model.url import Address
 _STOP_TIMEOUT = 2.0
 #: The most test connections that are open at once.
 _TEST_CONNECTIONS = 16
-#: Channels of a connection that are left for the ledger, the ping and renewals.
+#: Channels of a connection that are left for the ledger, the lease, the ping and renewals.
 _SPARE_CHANNELS = 8
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -174,6 +176,7 @@ class Receiver:
     def on_open(self, connection: AmqpConnection) -> None:
         """Start consuming on a new connection."""
         self.topology.forget()
+        self._background.begin(keep_lease(connection))
         self._background.begin(self._establish(connection))
 
     def on_lost(self, reason: BaseException) -> None:
@@ -274,6 +277,10 @@ class Receiver:
             if received.is_again or message.returns:
                 hold.is_again = True
                 message, returns = add_earlier(hold, message, self.settlement.returns.arrive(hold, returns))
+                if received.is_again and may_still_run(hold, message):
+                    copy = delayed_copy(hold, message, stop_delay(heartbeat(self.address)))
+                    self.settlement.settle((), [(hold, Replacement(copy))])
+                    continue
             if message.headers and read_keys(message.headers) is not None:  # an older version replayed or moved it
                 self.settlement.settle((), [(hold, Replacement(message))])
                 continue

@@ -4,6 +4,8 @@ Before RabbitMQ 4.3, a quorum queue counts a death and a requeue by dibs alike. 
 (`dibs.worker.supervisor.crashes`), and at the queue's delivery limit the server drops the job. So a consumer
 subtracts its own returns. No consumer requeues a message beyond `_REQUEUES`: it publishes a copy, whose count starts
 at 0.
+
+A job with `on_lost="stop"` is always requeued as a copy, because a redelivery means that a lost run may go on.
 """
 
 from __future__ import annotations
@@ -11,7 +13,8 @@ from __future__ import annotations
 import msgspec
 
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage, Key
-from dibs.model.message import Message
+from dibs.model.lost_runs import stops_when_lost
+from dibs.model.message import Message, now_ms
 
 #: How many requeued messages are remembered.
 _MEMORY = 10_000
@@ -29,6 +32,8 @@ class RequeueCounter:
 
     def can_requeue(self, hold: HeldMessage, message: Message) -> bool:
         """Tell whether a requeue is harmless. Every return of a copy that carries returns is read as a death."""
+        if stops_when_lost(message):
+            return False
         return not self.counts_requeues or (not message.returns and (hold.returns or 0) < _REQUEUES)
 
     def leave(self, hold: HeldMessage, *, is_requeue: bool = False) -> None:
@@ -59,6 +64,16 @@ def add_earlier(hold: HeldMessage, message: Message, returns: int | None) -> tup
         # them, busy workers could hide a job that kills workers for ever.
         hold.carried = 1 + max(0, returns - _REQUEUES)
     return copy_of(hold, message) if message.is_suspect else message, returns
+
+
+def may_still_run(hold: HeldMessage, message: Message) -> bool:
+    """Tell whether a redelivered job must wait for another worker to stop its run. This consumer's own has ended."""
+    return stops_when_lost(message) and not (hold.own_returns and hold.own_returns == hold.returns)
+
+
+def delayed_copy(hold: HeldMessage, message: Message, delay: float) -> Message:
+    """Return the copy of a redelivered job. It carries a return, so that its newest checkpoints are looked up."""
+    return msgspec.structs.replace(message, returns=max(1, hold.carried), due=now_ms() + round(delay * 1000))
 
 
 def copy_of(hold: HeldMessage, message: Message) -> Message:

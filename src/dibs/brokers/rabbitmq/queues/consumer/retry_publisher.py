@@ -104,7 +104,7 @@ class Republisher:
     def suspend(self, hold: HeldMessage) -> None:
         """Hold back the replacement of a lost message until its redelivery. Another worker may have it.
 
-        A publish that was already sent continues, because only its confirm shows whether it is stored.
+        A publish that was already sent waits for its confirm, but is not sent again.
         """
         self._done_waiting(hold)
         if hold in self._underway:

@@ -66,12 +66,11 @@ class HeldStartMarks:
             self._renewing = receiver.link.spawn(self._keep_renewing())
         return answer
 
-    def settle(self, hold: HeldMessage, message: Message, outcome: Outcome, *, is_lost: bool) -> Message:
+    def settle(self, hold: HeldMessage, message: Message, outcome: Outcome) -> Message:
         """Plan the deletion of a delivery's mark, and return the message to settle."""
         queue = self.asked.pop(hold, None)
         self._stored.pop(hold, None)
-        # Another worker may be about to start a lost gated job, and must find the mark.
-        if queue and has_start_mark(message) and not (isinstance(outcome, Released) or (is_lost and hold.is_gated)):
+        if queue and has_start_mark(message) and not isinstance(outcome, Released):
             hold.on_acknowledged = partial(self._begin_deleting, queue)
         if isinstance(outcome, Dead) and STARTED in message.headers:  # a replay needs a queue of another name
             return with_void_mark(message)

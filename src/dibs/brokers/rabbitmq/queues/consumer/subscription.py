@@ -21,6 +21,7 @@ from dibs.brokers.rabbitmq.amqp.background import BackgroundTasks
 from dibs.brokers.rabbitmq.amqp.channel import Channel
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.deliveries import DeliveryReader, RawDelivery
+from dibs.brokers.rabbitmq.amqp.lease import keep_lease
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
 from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
@@ -357,11 +358,13 @@ async def serve_apart(shared: AmqpConnection, subscriptions: Sequence[Subscripti
                     BrokerUnavailable(f"channel_max is too low, and another connection failed: {error!r}")
                 )
         else:
+            lease = asyncio.create_task(keep_lease(connection))
             for subscription in subscriptions:
                 subscription.start(connection)
             try:
                 await connection.ended.wait()
             finally:
+                lease.cancel()
                 connection.abort()
         await asyncio.sleep(_BACKOFF.first)
 
