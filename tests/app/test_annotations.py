@@ -164,7 +164,7 @@ def test_a_checkpoint_and_the_parameters_are_enforced_in_any_case(app):
         count.enqueue(1)
 
 
-@pytest.mark.parametrize("option", ["annotations", "on_crash"])
+@pytest.mark.parametrize("option", ["annotations", "on_crash", "on_lost"])
 def test_an_unknown_choice_is_refused(option):
     with pytest.raises(BadOption, match=f"{option}='off': must be"):
         Dibs("memory://", defaults={option: "off"})

@@ -102,6 +102,17 @@ def test_a_task_resumes_with_its_type_and_finishes_once(sandbox, finished, funct
     assert finished == [("SUCCESSFUL", None)]
 
 
+def test_a_run_that_is_stopped_because_it_is_lost_does_not_finish_its_task(configure, finished, monkeypatch):
+    configure()
+    monkeypatch.setattr("dibs.execution.run.Unwatched.is_stopped", True)
+
+    with Sandbox() as sandbox:
+        declare(plain).enqueue(days=1)
+        assert len(sandbox.drain()) == 1
+
+    assert finished == []
+
+
 @pytest.mark.parametrize("function", [snoozing, snoozing_in_group])
 def test_a_snoozed_task_is_ready_and_has_no_error(sandbox, finished, function):
     result = declare(function).enqueue()
