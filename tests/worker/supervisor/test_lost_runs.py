@@ -77,10 +77,11 @@ def test_a_job_that_is_stopped_while_it_waits_for_its_start_mark_runs_later(work
     delivery, answer = worker.handle.running[1], Future()
     with patch.object(worker.consumer, "mark_start", return_value=answer):
         worker.report(StartRequest(1))
+    stored = worker.consumer.mark_start(delivery).result()
     lose(worker, 1)
     obey(worker)
 
-    answer.set_result(worker.consumer.mark_start(delivery).result())
+    answer.set_result(stored)
     worker.turn()
 
     worker.broker.resume("a")
