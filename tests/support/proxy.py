@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Literal, TypeVar
 
+from tests.support import packets
 from tests.support.rabbit_node import _free_port
 from tests.support.waiting import TIMEOUT
 
@@ -90,6 +91,16 @@ class Proxy:
             yield
         finally:
             self._on_thread(self._open_gates)
+
+    @contextlib.contextmanager
+    def vanished(self) -> Iterator[None]:
+        """Acknowledge no packet of a client for a while, also of a new one. In `silence`, the system still does."""
+        assert self._server is not None
+        ends = self._on_thread(lambda: [client.get_extra_info("socket") for client, _ in self._lines])
+        with contextlib.ExitStack() as stack:
+            for end in (*self._server.sockets, *ends):
+                stack.enter_context(packets.dropped(end.fileno()))
+            yield
 
     def refuse(self) -> None:
         """Accept no more connections: clients are refused. Those that are there go on."""

@@ -13,11 +13,13 @@ from dibs.brokers.postgres import errors, installer, url_options
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.libpq import binding, login
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
+from dibs.brokers.postgres.libpq.hosts import Hosts
 from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.postgres.statements.jobs import with_unlisted
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, StoreUnusable
 from dibs.model.diagnostics import OutdatedEnqueue
 from dibs.model.url import Address
+from dibs.system import tcp
 from dibs.text import notices
 from dibs.text.commands import command
 from dibs.version import VERSION
@@ -30,8 +32,10 @@ _GRACE = 2.0
 _LONGEST_WAIT = 2_000_000
 #: Seconds after which the server ends the transaction of a frozen client, and so frees its locks.
 _FROZEN = 10
-#: The most seconds to wait for one host, so that the next one gets its turn.
-_CONNECT_TIMEOUT = 10
+#: The most seconds to wait for one host, and those after which a silent one lets the others go first.
+_CONNECT_TIMEOUT, _TURN = 10, 1.0
+#: Seconds without a packet after which a call gives up its connection. Linux retransmits for the fifth time after 6.
+_SILENCE = 7.0
 #: They keep an idle connection open in routers, and end a dead one within a minute.
 _DEFAULTS = {
     "fallback_application_name": "dibs",
@@ -40,6 +44,8 @@ _DEFAULTS = {
     "keepalives_count": "3",
     "tcp_user_timeout": "60000",
 }
+#: A host that has acknowledged a statement is found silent only by probes. This many come before the verdict.
+_PROBES = 4
 
 _CLOCK = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint"
 _GREETING = """
@@ -110,6 +116,7 @@ class Database:
         #: See `Address.django_alias`.
         self.django_alias = address.django_alias
         self._address = address
+        self._hosts = Hosts()
         schema = self.schema
         #: Returns the server's form of a statement.
         self.bind = functools.lru_cache(1024)(lambda text: binding.bind(REPLACED.get(text, text), schema))
@@ -133,6 +140,7 @@ class Database:
         installs: bool = True,
         timeout: float | None = None,
         lock_timeout: float = math.inf,
+        silence: float | None = None,
         first: Callable[[PostgresConnection], None] | None = None,
         begun: login.Begun | None = None,
     ) -> PostgresConnection:
@@ -142,18 +150,31 @@ class Database:
             installs: False neither creates nor checks anything.
             timeout: the most seconds to wait for each step. Default: the database's.
             lock_timeout: lowers the seconds that a statement waits for a lock.
+            silence: see `PostgresConnection.silence`. The user's `tcp_user_timeout` replaces it.
             first: queues statements for the first round trip, before it is known whether a pooler is in between.
             begun: see `login.log_in`.
         """
         began, timeout = time.monotonic(), self.timeout if timeout is None else timeout
-        options = self._choose_options(timeout)
+        silence = _SILENCE if silence is None else silence
+        given = {**self.options, **({} if self._address.login is None else self._address.login())}
+        options = _complete(given, timeout, silence)
         settings = {"lock_timeout": str(max(1, round(min(lock_timeout, self.timeout) * 1000)))}
         if role := options.pop("role", None):  # not a parameter of the login, which a pooler would refuse
             settings["role"] = role
         is_fixed = options.pop("fixed", None)
-        libpq = login.log_in(options, location=self.location, setting=self._address.setting, begun=begun)
+        libpq = login.log_in(
+            options,
+            self._hosts,
+            timeout=timeout,
+            turn=math.inf if _has_connect_timeout(given) else _TURN,
+            location=self.location,
+            setting=self._address.setting,
+            begun=begun,
+        )
         libpq.enter_pipeline_mode()
         connection = PostgresConnection(libpq, self.bind, self.location, self.patience(timeout))
+        if _watches_silence(given):
+            connection.silence = silence
         connection.login_seconds = time.monotonic() - began
         if self._address.login is not None:
             connection.login_source = "settings" if is_fixed else "function"
@@ -179,16 +200,6 @@ class Database:
         """Tell whether waiting may help. A server that was read-only from the start is not in a failover."""
         return isinstance(error, BrokerUnavailable) and (self._was_writable or not isinstance(error, errors.ReadOnly))
 
-    def _choose_options(self, timeout: float) -> dict[str, str]:
-        supplied = {} if self._address.login is None else self._address.login()
-        options = {**_DEFAULTS, **self.options, **supplied, "client_encoding": "UTF8"}
-        hosts = options.get("host", os.environ.get("PGHOST", "")).count(",") + 1
-        if "PGCONNECT_TIMEOUT" not in os.environ:
-            options.setdefault("connect_timeout", str(max(2, math.ceil(min(timeout / hosts, _CONNECT_TIMEOUT)))))
-        if hosts > 1 and "PGTARGETSESSIONATTRS" not in os.environ:
-            options.setdefault("target_session_attrs", "read-write")
-        return options
-
     def _greet(
         self,
         connection: PostgresConnection,
@@ -205,6 +216,8 @@ class Database:
         self.read_clock(connection)
         backend, encoding, commit, is_writable = greeting.fetchone()
         self._was_writable |= is_writable
+        if not is_writable:  # the next login must be able to find the primary
+            self._hosts.last = None
         if is_checked and encoding != "UTF8":
             raise StoreUnusable(
                 f"{self.location} has the encoding {encoding}, which cannot store every text. Use a database that "
@@ -272,6 +285,27 @@ class Database:
                 f"{need} {self.schema!r}. {str(error).partition(errors.ROW_SECURITY)[0]}An administrator, or a "
                 f"role that owns the schema and its tables, must first run the SQL from: {command('schema')}"
             ) from error
+
+
+def _complete(given: Mapping[str, str], timeout: float, silence: float) -> dict[str, str]:
+    """Add dibs' defaults to the user's parameters for libpq."""
+    idle = max(1, round(silence) - _PROBES)
+    probing = {"keepalives_idle": str(idle), "keepalives_interval": "1", "keepalives_count": "60"}
+    options = {**_DEFAULTS, **(probing if _watches_silence(given) else {}), **given, "client_encoding": "UTF8"}
+    hosts = options.get("host", os.environ.get("PGHOST", "")).count(",") + 1
+    if not _has_connect_timeout(given):
+        options["connect_timeout"] = str(max(2, math.ceil(min(timeout / hosts, _CONNECT_TIMEOUT))))
+    if hosts > 1 and "PGTARGETSESSIONATTRS" not in os.environ:
+        options.setdefault("target_session_attrs", "read-write")
+    return options
+
+
+def _has_connect_timeout(given: Mapping[str, str]) -> bool:
+    return "connect_timeout" in given or "PGCONNECT_TIMEOUT" in os.environ
+
+
+def _watches_silence(given: Mapping[str, str]) -> bool:
+    return tcp.DETECTS_SILENCE and "tcp_user_timeout" not in given
 
 
 def _is_pooler(connection: PostgresConnection, client: _Client) -> bool:

@@ -41,6 +41,10 @@ _MANY_MEMBERS = 15_000
 #: slowly, and after such a wait has failed.
 _LOCK_TIMEOUT, _REPEATED_LOCK_TIMEOUT = 1.0, 0.05
 _LIMIT_WAITS = "SELECT set_config('lock_timeout', ?, true)"
+#: A job that is kept for fewer seconds may be done and deleted when a repetition arrives, and would run twice.
+_BRIEFLY = 60.0
+#: So its send outlasts a cut of this many seconds, as a worker does.
+_LONG_SILENCE = 15.0
 #: Parsing and planning it would take a tenth of the time of an enqueue.
 FREQUENT = (fast_path.ONE,)
 # The default method, pglz, would take most of the time of a large job. Readers get the same bytes either way.
@@ -216,6 +220,7 @@ class Producer:
             connection.timeout += timeouts.seconds_for(len(jobs.members))
         if jobs.size > _COMPRESSED_BYTES:
             connection.execute(_PREFER_LZ4)
+        _protect_brief_jobs(connection, jobs)
         statement, arguments = encoded
         return connection.execute(statement, (*arguments, self._commit_timeout, call.lock_timeout))
 
@@ -223,6 +228,7 @@ class Producer:
         jobs = call.jobs
         with self._shared.lend(timeout, is_separate=is_separate) as session:
             call.skew = self._database.clock.skew
+            _protect_brief_jobs(session.connection, jobs)
             try:
                 with transaction(session, is_enqueue=True) as changing:
                     if not is_separate:
@@ -262,6 +268,13 @@ class Producer:
             f"lost. Enqueue them again with the same ids. The last attempt failed with: {error}",
             ids=jobs.ids,
         ) from error
+
+
+def _protect_brief_jobs(connection: PostgresConnection, jobs: NewJobs) -> None:
+    for message in jobs.messages:
+        if message.keep < _BRIEFLY:
+            connection.silence = max(connection.silence, _LONG_SILENCE)
+            return
 
 
 def _to_setting(seconds: float) -> str:

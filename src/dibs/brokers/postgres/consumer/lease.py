@@ -69,7 +69,8 @@ def connect(
     def relock(connection: PostgresConnection) -> None:
         attempts.append(connection.execute(_RELOCK, (lock,)))
 
-    connection = database.connect(lock_timeout=lock_timeout, first=None if lock is None else relock)
+    # While the lease lasts, a cut may end. A new connection could come too late, and would lack the lock.
+    connection = database.connect(lock_timeout=lock_timeout, silence=LEASE, first=None if lock is None else relock)
     if connection.is_pooled:
         return connection, None
     return connection, lock if attempts and attempts[0].fetchone()[0] else secrets.randbits(63)

@@ -14,14 +14,17 @@ import sys
 import time
 import weakref
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
 
 import psycopg
 from psycopg import conninfo, pq
+from psycopg.abc import ConnDict
 from psycopg.pq.abc import PGconn
 from psycopg.pq.misc import find_libpq_full_path
 
+from dibs.brokers.postgres.libpq.hosts import Hosts, Server
 from dibs.errors import AccessRefused, BadURL, BrokerError, BrokerUnavailable
 from dibs.process.deadlines import limited
 from dibs.system.forks import at_fork
@@ -55,42 +58,94 @@ _UNFINISHED = (
 _MASKED = (
     " The password is literally ***, as in str(engine.url). Pass engine.url.render_as_string(hide_password=False)."
 )
-_SERVER = ("host", "hostaddr", "port", "target_session_attrs")
+_TIMED_OUT = "connection timeout expired"
+#: Seconds that a name server gets: at least, and while a login is under way.
+_SHORTEST_LOOKUP, _REPEATED_LOOKUP = 2.0, 0.1
 
 #: For each server, the login that a call's own timeout has interrupted.
-Begun = dict[tuple[object, ...], "Login"]
+Begun = dict[Server, "Login"]
 
 
-def log_in(options: Mapping[str, str], *, location: str, setting: str, begun: Begun | None = None) -> PGconn:
+def log_in(
+    options: Mapping[str, str],
+    hosts: Hosts,
+    *,
+    timeout: float,
+    turn: float,
+    location: str,
+    setting: str,
+    begun: Begun | None = None,
+) -> PGconn:
     """Return a non-blocking connection to the first address that accepts it. Under gevent, other greenlets run.
 
     Args:
         options: libpq's parameters.
+        hosts: gives the addresses, and learns which one has accepted.
+        timeout: the most seconds to wait for a name server.
+        turn: seconds after which a silent host lets the others go first. It keeps its `connect_timeout`.
         location: names the database in errors.
         setting: where the user corrects the login.
         begun: keeps unfinished logins for the next call. Otherwise no poll with a short timeout would finish one.
     """
-    failures: list[str] = []
-    kept = {} if begun is None else begun
+    search = _Search({} if begun is None else begun, turn)
     try:
-        timeout = conninfo.timeout_from_conninfo(dict(options))
-        if limited(timeout) == timeout:  # there is time for a new login, and an older one may be dead
-            abandon(kept)
-        for attempt in conninfo.conninfo_attempts(options):
-            server = tuple(map(attempt.get, _SERVER))
-            login = kept.pop(server, None) or Login(conninfo.make_conninfo("", **attempt), timeout)
-            if (failure := login.complete()) is None:
-                abandon(kept)
-                return login.libpq
-            if failure == _UNFINISHED:
-                kept[server] = login
-            failures.append(failure)
+        if (libpq := search.run(options, hosts, limited(max(timeout, _SHORTEST_LOOKUP)))) is not None:
+            return libpq
     except psycopg.Error as error:  # not chained, because it may have the options with the password
-        failures.append(str(error))
+        search.failures[()] = str(error)
     finally:
+        abandon(search.unreached)
         if begun is None:
-            abandon(kept)
+            abandon(search.kept)
+    failures = list(search.failures.values())
     raise explain(failures, location=location, setting=setting, is_masked=options.get("password") == "***")
+
+
+class _Search:
+    """One call of `log_in`.
+
+    While a host is silent, the names are resolved again and the other hosts are asked again. In a failover, a standby
+    is promoted or a name moves meanwhile.
+    """
+
+    def __init__(self, kept: Begun, turn: float) -> None:
+        self.kept = kept
+        #: The logins whose hosts have not answered the first packet.
+        self.unreached: Begun = {}
+        self.failures: dict[Server, str] = {}
+        self._turn = turn
+
+    def run(self, options: Mapping[str, str], hosts: Hosts, lookup_timeout: float) -> PGconn | None:
+        timeout: float = conninfo.timeout_from_conninfo(dict(options))
+        if limited(timeout) == timeout:  # there is time for a new login, and an older one may be dead
+            abandon(self.kept)
+        attempts = hosts.list_attempts(options, lookup_timeout)
+        deadline = time.monotonic() + limited(timeout)
+        while True:
+            for server, attempt in attempts.items():
+                if (libpq := self._try(server, attempt, timeout)) is not None:
+                    abandon(self.kept)
+                    hosts.last = server
+                    return libpq
+            if not self.unreached:
+                return None
+            silent = {server: attempts[server] for server in self.unreached}
+            with suppress(psycopg.Error):
+                attempts = hosts.list_attempts(options, _REPEATED_LOOKUP)
+            timeout = deadline - time.monotonic()
+            attempts = attempts | silent if timeout > 0 else silent
+
+    def _try(self, server: Server, attempt: ConnDict, timeout: float) -> PGconn | None:
+        if _kind_of(self.failures.get(server, "")) is not None:  # a wrong password is sent only once
+            return None
+        login = self.unreached.pop(server, None) or self.kept.pop(server, None)
+        login = login or Login(conninfo.make_conninfo("", **attempt), timeout)
+        if (failure := login.complete(self._turn)) is None:
+            return login.libpq
+        if not login.is_closed:
+            (self.kept if failure == _UNFINISHED else self.unreached)[server] = login
+        self.failures[server] = failure
+        return None
 
 
 def abandon(begun: Begun) -> None:
@@ -107,16 +162,27 @@ class Login:
         self.is_closed = False
         self._timeout = timeout
         self._deadline = time.monotonic() + timeout
+        #: When its host must have answered the first packet. None once it has.
+        self._reach_deadline: float | None = time.monotonic() + limited(timeout)
         self._step = int(pq.PollingStatus.WRITING)
 
-    def complete(self) -> str | None:
-        """Finish the login, or return the reason. After `_UNFINISHED` it can continue; after others it is closed."""
+    def complete(self, turn: float) -> str | None:
+        """Finish the login, or return the reason. Unless it is then closed, it can continue.
+
+        Args:
+            turn: the most seconds that this call waits for the host's first packet.
+        """
         OPEN.discard(self)  # its socket may change
         failure: str | None = "interrupted"
+        may_continue = False
         try:
-            failure = self._advance()
+            if self._reach_deadline is not None and not self._reach(self._reach_deadline, turn):
+                failure, may_continue = _TIMED_OUT, time.monotonic() < self._reach_deadline
+            else:
+                failure = self._advance()
+                may_continue = failure == _UNFINISHED
         finally:
-            if failure == _UNFINISHED:
+            if may_continue:
                 OPEN.add(self)
             elif failure is not None:
                 self.close()
@@ -130,6 +196,13 @@ class Login:
         """Disconnect."""
         self.is_closed = True
         self.libpq.finish()
+
+    def _reach(self, deadline: float, turn: float) -> bool:
+        is_connecting = self.libpq.status == pq.ConnStatus.STARTED
+        if is_connecting and not self._wait(max(0.0, min(turn, deadline - time.monotonic()))):
+            return False
+        self._reach_deadline = None
+        return True
 
     def _advance(self) -> str | None:
         libpq = self.libpq
@@ -145,7 +218,7 @@ class Login:
             patience = limited(left)
             if not self._wait(patience):
                 is_reached = libpq.status != pq.ConnStatus.STARTED
-                return _UNFINISHED if is_reached and patience < left else "connection timeout expired"
+                return _UNFINISHED if is_reached and patience < left else _TIMED_OUT
             self._step = libpq.connect_poll()
         _set_verbosity()(libpq.pgconn_ptr, _DEFAULT)
         libpq.nonblocking = 1
