@@ -42,7 +42,6 @@ from dibs.model.names import check_id, check_queue_name
 from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.outcome import FannedOut, Outcome
 from dibs.process.deadlines import within
-from dibs.process.threads import in_thread, in_timed_thread
 from dibs.schedules.rules import Cron, Every
 from dibs.task import AnyTask, Task, TaskDecorator, make_task
 from dibs.text import migration_hints, notices
@@ -232,12 +231,16 @@ class Dibs:
             is_unique, is_fair = rule.select_unique is not None, rule.select_fair is not None
             state.gating.add(task.name, rule.limits, is_unique=is_unique, is_fair=is_fair)
         state.private_tasks.declare(task.name, is_private=bool(task.options.private))
+        task._in_thread = self._in_any_thread  # noqa: SLF001
         state.tasks[task.name] = task
         state.origins.record()
         if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task
             state.interactive_tasks.add(task.name)
         state.queues.add_tasks(task.options.queue)
         return task
+
+    async def _in_any_thread(self, call: Callable[[], Any], /) -> Any:
+        return await self._app_state.in_any_thread(call)
 
     @migration_hints.explain_options
     def consumer(
@@ -448,7 +451,7 @@ class Dibs:
     async def aenqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Enqueue many calls in one batch, without blocking the event loop. See `enqueue_many`."""
         calls, _ = check_calls(prepared)  # a generator may use the caller's objects, which belong to this thread
-        return await in_thread(notices.from_here(self.enqueue_many), calls)
+        return await self._app_state.in_any_thread(notices.from_here(self.enqueue_many), calls)
 
     def enqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Enqueue jobs inside your own database transaction, so that they exist only if it commits.
@@ -676,7 +679,7 @@ class Dibs:
         **filters: Unpack[JobFilters],
     ) -> Page:
         """Call `jobs` without blocking the event loop."""
-        return await in_timed_thread(
+        return await self._app_state.in_timed_thread(
             _check_search_timeout(timeout), lambda: self.jobs(limit=limit, after=after, timeout=timeout, **filters)
         )
 

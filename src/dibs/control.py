@@ -44,7 +44,6 @@ from dibs.operations.reports.status import PingResult, gather_app_status, gather
 from dibs.operations.reports.task_report import report_tasks
 from dibs.operations.search import DeadFilters, JobFilters, Moment, check_limit, check_text, select_dead
 from dibs.outcome import DeadLetter
-from dibs.process.threads import in_thread
 from dibs.text import migration_hints
 
 P = ParamSpec("P")
@@ -77,7 +76,8 @@ def _async_twin(
         bound = signature.bind(self, *args, **kwargs)
         bound.apply_defaults()
         call: Callable[..., T] = getattr(self, method.__name__)  # a subclass or a test may have replaced it
-        return await (self._in_thread if writes else in_thread)(call, *bound.args[1:], **bound.kwargs)
+        state = state_of(self._app)
+        return await (state.in_thread if writes else state.in_any_thread)(call, *bound.args[1:], **bound.kwargs)
 
     twin.__name__, twin.__qualname__ = f"a{method.__name__}", f"Control.a{method.__name__}"
     twin.__doc__ = f"Call `{method.__name__}` without blocking the event loop."
@@ -96,7 +96,6 @@ class Control:
 
     def __init__(self, app: _App) -> None:
         self._app = app
-        self._in_thread = state_of(app).in_thread
 
     def queues(self, *names: str, workers: Collection[WorkerInfo] | None = None) -> list[QueueInfo]:
         """Return the queues with their counts, sorted by name.

@@ -44,7 +44,7 @@ from dibs.model.options import Options
 from dibs.model.sizes import check_batch
 from dibs.model.values import Value
 from dibs.process.deadlines import within
-from dibs.process.threads import in_thread, in_timed_thread, wrap_future
+from dibs.process.threads import in_thread, wrap_future
 from dibs.system.forks import PID
 from dibs.text import migration_hints
 
@@ -174,11 +174,11 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     async def astatus(self) -> Status:
         """Call `status` without blocking the event loop."""
-        return await in_thread(self.status)
+        return await state_of(self._source).in_any_thread(self.status)
 
     async def ainfo(self) -> JobInfo:
         """Call `info` without blocking the event loop."""
-        return await in_thread(self.info)
+        return await state_of(self._source).in_any_thread(self.info)
 
     async def acancel(self) -> Literal["cancelled", "requested", "over"]:
         """Call `cancel` without blocking the event loop."""
@@ -186,7 +186,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     async def aresult(self, timeout: float | None = None) -> R_co:
         """Wait as `result` does, without blocking the event loop or a thread."""
-        timeout = _check_timeout(timeout)
+        timeout, in_timed_thread = _check_timeout(timeout), state_of(self._source).in_timed_thread
         with self._timing(timeout):
             ending = await (in_timed_thread(0, self._read_ending) if timeout == 0 else self._await_end(timeout))
             if not self.task and ending is not None and ending.result is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import functools
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Literal, Never, ParamSpec, Protocol, TypeVar, overload
 from uuid import UUID
 
@@ -102,6 +102,8 @@ class Task(Generic[P, C, R]):
         # Python would suggest a name like `_enqueue` if a decorator above the task hides `enqueue`.
         self._store = enqueue
         self._store_calls = enqueue_many
+        #: The app replaces it, to count its timeout from the call.
+        self._in_thread: Callable[[Callable[[], Job[R]]], Awaitable[Job[R]]] = in_thread
         # Set by `using`: the caller's tags and headers, and the headers that override the policy.
         self._tags: dict[str, Any] = {}
         self._headers: dict[str, Any] = {}
@@ -154,7 +156,7 @@ class Task(Generic[P, C, R]):
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
         """Enqueue a call without blocking the event loop. See `enqueue`."""
-        return await in_thread(notices.from_here(self.enqueue), *args, **kwargs)
+        return await self._in_thread(functools.partial(notices.from_here(self.enqueue), *args, **kwargs))
 
     @migration_hints.explain_options
     def using(

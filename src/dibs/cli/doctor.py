@@ -126,6 +126,8 @@ findings on PostgreSQL:
   pooler              the URL leads to a connection pooler, such as PgBouncer
   old-snapshot        a transaction, standby or replication slot has blocked
                       vacuum for 10 minutes or 100,000 transactions
+  stuck-client        a client that holds locks of dibs has stopped in the
+                      middle of a statement for five seconds
   unsafe-setting      fsync or autovacuum is off
   server-too-old      the server is older than 15
 

@@ -5,19 +5,22 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable, Mapping
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from msgspec.structs import replace
 
 from dibs.brokers import connect, read
 from dibs.brokers.contract import Broker
 from dibs.brokers.schemes import SCHEMES, Scheme
+from dibs.client.backlog import Backlog
 from dibs.errors import AccessRefused, BadOption, StoreUnusable
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.url import Address, Login, mask, of_file
 from dibs.system.forks import PerProcess
 from dibs.text import notices
 from dibs.text.escaping import trimmed
+
+T = TypeVar("T")
 
 #: In seconds. SQLite counts its timeout in 31 bits of milliseconds.
 _LONGEST_TIMEOUT = 24 * 86400.0
@@ -62,6 +65,7 @@ class LazyBroker:
         self._given_url = url
         self._namespace = namespace
         self._handover_timeout = min(seconds, _LONGEST_TIMEOUT)
+        self._backlog = Backlog()
         self._may_declare = may_declare
         #: None: only a file that a URL names.
         self._may_create: bool | None = None
@@ -119,6 +123,11 @@ class LazyBroker:
                 if self._broker is None:
                     self._broker = self._connect()
         return self._broker
+
+    def from_now(self, call: Callable[[], T], timeout: float | None = None) -> Callable[[], T]:
+        """Return a call for another thread, for which `handover_timeout` and its own `timeout` have begun."""
+        longest = self._handover_timeout
+        return self._backlog.from_now(call, longest if timeout is None else min(timeout, longest))
 
     def follow_commit(self, connection: object, callback: CommitCallback) -> None:
         """Do nothing. A sandbox may run the callback itself, because a test's transaction never commits."""

@@ -22,7 +22,7 @@ from dibs.model.merging import HeaderWarnings
 from dibs.model.message import Message
 from dibs.model.names import warn_if_too_long
 from dibs.model.privacy import PrivateTasks
-from dibs.process.threads import in_thread
+from dibs.process.threads import in_thread, in_timed_thread
 
 if TYPE_CHECKING:
     from dibs.client.deferred import FrameworkTransactions
@@ -127,8 +127,16 @@ class AppState:
 
     async def in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Make a blocking call that must see the caller's transaction."""
-        call = functools.partial(function, *args, **kwargs)
+        call = self.connection.from_now(functools.partial(function, *args, **kwargs))
         return await (in_thread(call) if self.framework is None else self.framework.transactions.in_thread(call))
+
+    async def in_any_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Make a blocking call that needs no transaction of the caller."""
+        return await in_thread(self.connection.from_now(functools.partial(function, *args, **kwargs)))
+
+    async def in_timed_thread(self, timeout: float | None, call: Callable[[], T]) -> T:
+        """Do as `in_any_thread` with a deadline."""
+        return await in_timed_thread(timeout, self.connection.from_now(call, timeout))
 
 
 def state_of(app: JobReader) -> AppState:

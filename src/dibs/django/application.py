@@ -185,8 +185,7 @@ class DjangoApp(Dibs):
     async def aenqueue_many(self, prepared: Iterable[Prepared[Any]]) -> list[Job[Any]]:
         """Call `enqueue_many` on the thread that has Django's transaction."""
         calls, _ = check_calls(prepared)
-        jobs: list[Job[Any]] = await self.transactions.in_thread(lambda: self.enqueue_many(calls))
-        return jobs
+        return await state_of(self).in_thread(self.enqueue_many, calls)
 
     def _claim_queues(self) -> None:
         """Record that the queues with a dot are this app's. That needs the lock which the transaction held."""
@@ -253,6 +252,6 @@ def _transactional(app: DjangoApp, kind: type) -> type:
         return app.enqueue_many([task.prepare(*args, **kwargs)])[0]
 
     async def aenqueue(task: AnyTask, /, *args: Any, **kwargs: Any) -> Any:
-        return await app.transactions.in_thread(lambda: enqueue(task, *args, **kwargs))
+        return await state_of(app).in_thread(enqueue, task, *args, **kwargs)
 
     return type(kind.__name__, (kind,), {"enqueue": enqueue, "aenqueue": aenqueue})

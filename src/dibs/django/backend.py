@@ -17,6 +17,7 @@ from django.tasks.signals import task_enqueued
 from django.utils import timezone
 
 from dibs import BadArguments, BadName, Job, JobInfo, Prepared, ResultError, UnknownJob, UsageError
+from dibs.client.state import state_of
 from dibs.django.adapter import TasksApp
 from dibs.django.calls import aware, copy_task, job_options, round_trip_around
 from dibs.django.checks import check_backend
@@ -114,7 +115,7 @@ class DibsBackend(BaseTaskBackend):
 
     async def aenqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Call `enqueue` without blocking the event loop."""
-        return await self._app.transactions.in_thread(lambda: self.enqueue(task, args, kwargs))
+        return await state_of(self._app).in_thread(self.enqueue, task, args, kwargs)
 
     def get_result(self, result_id: object) -> Any:
         """Return the current state of a job, or raise `TaskResultDoesNotExist`."""
@@ -134,7 +135,7 @@ class DibsBackend(BaseTaskBackend):
 
     async def aget_result(self, result_id: object) -> Any:
         """Call `get_result` without blocking the event loop."""
-        return await self._app.transactions.in_thread(lambda: self.get_result(result_id))
+        return await state_of(self._app).in_thread(self.get_result, result_id)
 
     def check(self, **_: object) -> list[Any]:
         """Return the messages for Django's system checks."""

@@ -172,6 +172,15 @@ class SnapshotHolder(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float | None = None
 
 
+class StuckClient(msgspec.Struct, frozen=True, kw_only=True):
+    """A session of PostgreSQL that holds locks of dibs while it waits for the rest of a message."""
+
+    pid: int
+    #: The role, the application's name and the client's address, where they are known.
+    owner: str
+    seconds: float
+
+
 class Defect(msgspec.Struct, frozen=True, kw_only=True):
     """Something that a restore or a copy has broken in a PostgreSQL schema."""
 
@@ -232,6 +241,7 @@ class PostgresDiagnostics(msgspec.Struct, frozen=True, kw_only=True):
     clock_offset: float = 0.0
     #: The oldest first.
     holders: list[SnapshotHolder] = []
+    stuck_clients: list[StuckClient] = []
 
 
 class Unreconciled(msgspec.Struct, frozen=True, kw_only=True):

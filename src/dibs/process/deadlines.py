@@ -40,6 +40,11 @@ def limited(timeout: float) -> float:
     return timeout if timeout <= _ANSWER else min(timeout, max(_left(), _ANSWER))
 
 
+def remaining(timeout: float) -> float:
+    """Do as `limited` for a wait that adds the time for an answer itself."""
+    return min(timeout, max(_left(), 0.0))
+
+
 def wait_while_answered(wait: Callable[[float], bool], timeout: float, progress: Callable[[], object]) -> bool:
     """Wait for something that takes many answers, and return whether it came. Each answer changes `progress`."""
     left = min(timeout, max(_left(), _MANY_ANSWERS))

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from dibs.brokers.postgres import errors, installer, url_options
+from dibs.brokers.postgres import errors, installer, url_options, vanished
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.libpq import binding, login
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
@@ -161,6 +161,8 @@ class Database:
         settings = {"lock_timeout": str(max(1, round(min(lock_timeout, self.timeout) * 1000)))}
         if role := options.pop("role", None):  # not a parameter of the login, which a pooler would refuse
             settings["role"] = role
+        own = options.get("options", os.environ.get("PGOPTIONS", ""))
+        probes = {name: value for name, value in vanished.PROBES.items() if name not in own.replace("-", "_")}
         is_fixed = options.pop("fixed", None)
         libpq = login.log_in(
             options,
@@ -182,7 +184,7 @@ class Database:
             if first is not None:
                 first(connection)
             client = _Client(libpq.backend_pid, _application_name(options), began)
-            self._greet(connection, client, settings, is_checked=installs)
+            self._greet(connection, client, settings, probes, is_checked=installs)
             if installs:
                 self._install(connection)
         except BaseException:
@@ -205,6 +207,7 @@ class Database:
         connection: PostgresConnection,
         client: _Client,
         settings: dict[str, str],
+        probes: dict[str, str],
         *,
         is_checked: bool,
     ) -> None:
@@ -227,9 +230,11 @@ class Database:
         settings = {**_SETTINGS, **settings, "synchronous_commit": connection.synchronous_commit}
         settings["idle_in_transaction_session_timeout"] = f"{_FROZEN}s"
         settings |= {name: "0" for name, release in _NEWER_TIMEOUTS.items() if major >= release}
-        calls = (f"set_config('{name}', {binding.literal(value)}, {{is_local}})" for name, value in settings.items())
         pooler = self._address.options.get("pooler")
         is_pooled = pooler == "on" if pooler else backend != client.backend and _is_pooler(connection, client)
+        settings |= {} if is_pooled else probes
+        calls = [f"set_config('{name}', {binding.literal(value)}, {{is_local}})" for name, value in settings.items()]
+        calls += [vanished.mark()] if is_pooled else []
         connection.configure(f"SELECT {', '.join(calls)}", is_pooled=is_pooled)
 
     def _install(self, connection: PostgresConnection) -> None:

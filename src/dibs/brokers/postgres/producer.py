@@ -24,6 +24,7 @@ from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, JobExists
 from dibs.model.names import REMEMBERED_QUEUES
+from dibs.process.deadlines import remaining
 from dibs.process.interruptions import ensuring
 from dibs.system.blocking import is_held, release_if_held
 from dibs.system.forks import PerProcess
@@ -40,7 +41,6 @@ _MANY_MEMBERS = 15_000
 #: Seconds that a send waits for a lock on the shared connection: at first, when the holder may only be committing
 #: slowly, and after such a wait has failed.
 _LOCK_TIMEOUT, _REPEATED_LOCK_TIMEOUT = 1.0, 0.05
-_LIMIT_WAITS = "SELECT set_config('lock_timeout', ?, true)"
 #: A job that is kept for fewer seconds may be done and deleted when a repetition arrives, and would run twice.
 _BRIEFLY = 60.0
 #: So its send outlasts a cut of this many seconds, as a worker does.
@@ -62,7 +62,7 @@ class _Call:
 
     def __init__(self, jobs: NewJobs, lock_timeout: float) -> None:
         self.jobs = jobs
-        self.lock_timeout = _to_setting(lock_timeout)
+        self.lock_timeout = lock_timeout
         self.answer: str | Exception | None = None
         #: What was added to the jobs' times.
         self.skew = 0
@@ -122,14 +122,14 @@ class Producer:
     def __init__(self, database: Database, shared: SharedSession) -> None:
         self._database = database
         self._shared = shared
-        self._commit_timeout = _to_setting(database.timeout)
+        self._commit_timeout = timeouts.to_setting(database.timeout)
         self._wait_queue = PerProcess(_WaitQueue)
         #: The queues that exist, by the schema's id. Queues are never deleted.
         self._queues: dict[str, set[str]] = {}
 
     def send(self, jobs: NewJobs) -> None:
         """See `Broker.send`. The server has `handover_timeout` to come back."""
-        left, pause = self._database.timeout, 0.0
+        left, pause = remaining(self._database.timeout), 0.0
         deadline = time.monotonic() + left
         unanswered: list[_Call] = []
         ways: list[Callable[[_Call, float], None]] = [self._store_alone, self._store_separately]
@@ -222,7 +222,9 @@ class Producer:
             connection.execute(_PREFER_LZ4)
         _protect_brief_jobs(connection, jobs)
         statement, arguments = encoded
-        return connection.execute(statement, (*arguments, self._commit_timeout, call.lock_timeout))
+        return connection.execute(
+            statement, (*arguments, self._commit_timeout, timeouts.to_setting(call.lock_timeout))
+        )
 
     def _store_alone(self, call: _Call, timeout: float, *, is_separate: bool = False) -> None:
         jobs = call.jobs
@@ -232,7 +234,7 @@ class Producer:
             try:
                 with transaction(session, is_enqueue=True) as changing:
                     if not is_separate:
-                        session.connection.execute(_LIMIT_WAITS, (call.lock_timeout,))
+                        timeouts.limit_waits(session.connection, call.lock_timeout)
                     session.connection.timeout += timeouts.extend(session.connection, len(jobs.messages))
                     if jobs.size > _COMPRESSED_BYTES:
                         session.connection.execute(_PREFER_LZ4)
@@ -275,7 +277,3 @@ def _protect_brief_jobs(connection: PostgresConnection, jobs: NewJobs) -> None:
         if message.keep < _BRIEFLY:
             connection.silence = max(connection.silence, _LONG_SILENCE)
             return
-
-
-def _to_setting(seconds: float) -> str:
-    return f"{max(1, round(seconds * 1000))}ms"  # 0 would mean no limit

@@ -10,11 +10,13 @@ import logging
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 
+from dibs.brokers.postgres import vanished
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.brokers.postgres.libpq import login
+from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.process.deadlines import limited, wait_while_answered
@@ -28,6 +30,8 @@ _TRUST, _CHECK_TIMEOUT = 10.0, 2.0
 #: Seconds after which the server ends an idle connection. Far above `_TRUST`, so only that check can meet that
 #: moment.
 _IDLE = 60.0
+#: The least seconds between two searches for a vanished client that holds a lock.
+_SEARCH_EVERY = 1.0
 #: Seconds between two attempts to connect.
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.5
 
@@ -62,6 +66,9 @@ class SharedSession:
                 session = lender.acquire(timeout)
                 try:
                     yield session
+                except BrokerBusy:
+                    lender.end_vanished(session.connection)
+                    raise
                 except ConnectionLost as error:
                     error.patience = timeout if self._database.is_outage(error) else 0.0
                     raise
@@ -94,7 +101,7 @@ class _Lender:
         self._frequent = frequent
         self._database = database
         self._session: PostgresSession | None = None
-        self._tried = self._silence = 0.0
+        self._tried = self._silence = self._next_search = 0.0
         self._has_warned = False
 
     def acquire(self, timeout: float) -> PostgresSession:
@@ -124,6 +131,13 @@ class _Lender:
             if self._session is not None and not self._session.connection.is_idle:
                 self.disconnect()
             self.lock.release()
+
+    def end_vanished(self, connection: PostgresConnection) -> None:
+        """After a wait for a lock. There may be no worker that can end its holder."""
+        if connection.is_pooled and connection.is_idle and time.monotonic() >= self._next_search:
+            self._next_search = time.monotonic() + _SEARCH_EVERY
+            with suppress(BrokerError):
+                vanished.end_stuck(connection)
 
     def disconnect(self) -> None:
         """Close the connection, which rolls back."""
@@ -156,7 +170,7 @@ class _Lender:
         connection = session.connection
         if not connection.is_usable():
             return False
-        if time.monotonic() - self._tried >= _TRUST:
+        if time.monotonic() - self._tried >= _TRUST or self._database.clock.is_stale:
             connection.timeout = _CHECK_TIMEOUT
             try:
                 self._database.read_clock(connection)

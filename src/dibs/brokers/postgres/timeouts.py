@@ -1,4 +1,4 @@
-"""How much longer the client and the server wait for each other in a transaction with many jobs."""
+"""Changes how long one transaction waits: for locks, and for the other side if it has many jobs."""
 
 from __future__ import annotations
 
@@ -10,6 +10,17 @@ _WAIT_LONGER = """
 SELECT set_config(name, (date_part('epoch', CAST(current_setting(name) AS interval)) + ?) || 's', true)
 FROM CAST('idle_in_transaction_session_timeout' AS text) AS name
 """
+_LIMIT_WAITS = "SELECT set_config('lock_timeout', ?, true)"
+
+
+def to_setting(seconds: float) -> str:
+    """Return the value for a timeout of the server."""
+    return f"{max(1, round(seconds * 1000))}ms"  # 0 would mean no limit
+
+
+def limit_waits(connection: Connection, seconds: float) -> None:
+    """Set the time that the open transaction waits for a lock."""
+    connection.execute(_LIMIT_WAITS, (to_setting(seconds),))
 
 
 def seconds_for(jobs: int) -> int:

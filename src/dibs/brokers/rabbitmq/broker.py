@@ -45,6 +45,7 @@ from dibs.model.selection import EVERY, Selection
 from dibs.model.url import Address
 from dibs.outcome import Cause, DeadLetter, cause_of
 from dibs.process.closing import close_with
+from dibs.process.deadlines import limited
 from dibs.system.forks import PID, PerProcess
 
 # These are imported on first use: importing all of them takes longer than a query of the ledger.
@@ -152,7 +153,7 @@ class RabbitBroker:
         self._check_sizes(batch, producer)
         if self._has_ledger:
             batch.records = enqueued_by(messages, producer.journal.withdrawn)
-        producer.publish(batch, self._timeout)
+        producer.publish(batch, limited(self._timeout))
         self._has_sent_gated |= is_gated
 
     def check_storage(self) -> None:

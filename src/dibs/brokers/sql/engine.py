@@ -195,6 +195,10 @@ class WorkerSession(Session, Protocol):
     def timeout(self) -> float:
         """Return the seconds until `maintain` must be called, even without a wake-up."""
 
+    def waiting_briefly(self) -> AbstractContextManager[None]:
+        """Let the statements of this block, in a transaction, soon give up a lock that another one holds."""
+        return nullcontext()
+
     @abstractmethod
     def maintain(self) -> bool:
         """Consume the wake-ups, and run `Transaction.recover` for dead workers. True: read the cancel requests."""

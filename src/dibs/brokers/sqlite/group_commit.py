@@ -26,6 +26,7 @@ from dibs.brokers.sqlite.storage import deadlocks
 from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
 from dibs.model.names import REMEMBERED_QUEUES
+from dibs.process.deadlines import limited
 from dibs.system.blocking import is_held
 
 #: Seconds that the storing thread waits for each thread of the last commit. Each needs a third of that to return, one
@@ -92,7 +93,7 @@ class GroupCommit:
 
     def _wait(self, pending: PendingWrite) -> bool:
         """Wait until another thread has stored this send. True: this thread has the turn instead."""
-        deadline = time.monotonic() + self._timeout
+        deadline = time.monotonic() + limited(self._timeout)
         check_at = time.monotonic() + deadlocks.TIMEOUT
         pending.bell = threading.Lock()
         pending.bell.acquire()

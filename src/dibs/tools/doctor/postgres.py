@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from urllib.parse import quote
 
-from dibs.model.diagnostics import PostgresDiagnostics, SnapshotHolder
+from dibs.model.diagnostics import PostgresDiagnostics, SnapshotHolder, StuckClient
 from dibs.text.commands import url_setting
 from dibs.text.spelling import list_names
 from dibs.tools.doctor.finding import Finding, count
@@ -58,6 +58,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     if server is None:
         return
     yield from _server(snapshot, server)
+    yield from map(_stuck_client, server.stuck_clients)
     yield from _schema(snapshot, server)
     for defect in server.defects:
         why, mend = _DEFECTS[defect.name]
@@ -206,6 +207,17 @@ def _row_security(server: PostgresDiagnostics) -> Finding:
 
 def _by_administrator(snapshot: DoctorSnapshot, server: PostgresDiagnostics) -> str:
     return snapshot.command("schema", role=server.role) + "  # prints the SQL for an administrator"
+
+
+def _stuck_client(client: StuckClient) -> Finding:
+    return Finding(
+        name="stuck-client",
+        severity="warning",
+        what=f"Process {client.pid} ({client.owner}) holds locks of dibs, and has waited for its client in the "
+        f"middle of a statement for {count(int(client.seconds), 'second')}.",
+        why="That client has vanished, or its link is very slow. Jobs that need these locks wait.",
+        mend=f"if it stays, end it: SELECT pg_terminate_backend({client.pid})",
+    )
 
 
 def _is_old(holder: SnapshotHolder) -> bool:

@@ -10,7 +10,7 @@ from dibs.brokers.postgres.admin import restore_checks, storage_check
 from dibs.brokers.postgres.database import OLDEST_SERVER, Database
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.errors import AccessRefused, BrokerBusy
-from dibs.model.diagnostics import Diagnostics, PostgresDiagnostics, SnapshotHolder
+from dibs.model.diagnostics import Diagnostics, PostgresDiagnostics, SnapshotHolder, StuckClient
 
 # Additions to an existing table need its owner.
 _ROLE = """
@@ -53,6 +53,20 @@ FROM (
 ) AS holders
 WHERE transactions IS NOT NULL ORDER BY transactions DESC, since LIMIT 10
 """
+# A change of rows also locks their table. The first key of an advisory lock of dibs is one of its tables.
+_STUCK = """
+SELECT pid, concat_ws(', ', usename, nullif(application_name, ''), host(client_addr)),
+       date_part('epoch', statement_timestamp() - query_start)
+FROM pg_stat_activity
+WHERE datname = current_database() AND state = 'active' AND wait_event_type = 'Client'
+  AND query_start < statement_timestamp() - make_interval(secs => ?) AND pid IN (
+    SELECT pid FROM pg_locks JOIN pg_class ON oid = coalesce(relation, classid)
+    WHERE granted AND mode <> 'AccessShareLock' AND relnamespace = to_regnamespace(quote_ident(?))::oid
+      AND starts_with(relname, 'dibs_'))
+ORDER BY query_start LIMIT 10
+"""
+#: Seconds after which a client that has begun a message counts as stuck.
+_STUCK_AFTER = 5.0
 
 
 def examine(database: Database) -> Diagnostics:
@@ -63,10 +77,14 @@ def examine(database: Database) -> Diagnostics:
                 SnapshotHolder(kind=kind, name=name, owner=owner, transactions=transactions, seconds=seconds)
                 for kind, name, owner, transactions, seconds in connection.execute(_HOLDERS)
             ]
+            stuck = [
+                StuckClient(pid=pid, owner=owner, seconds=seconds)
+                for pid, owner, seconds in connection.execute(_STUCK, (_STUCK_AFTER, database.schema))
+            ]
         except AccessRefused:
-            holders = []
+            holders, stuck = [], []
             not_asked.append("transactions that block vacuum: the role may not read views such as pg_stat_activity")
-        found = _collect(connection, database, holders)
+        found = _collect(connection, database, holders, stuck)
     is_usable = found.schema == found.known_schema and not found.missing and not found.defects
     is_usable = is_usable and (found.is_reader or not found.denials)
     is_usable = is_usable and not found.row_security  # it hides rows without an error
@@ -84,7 +102,7 @@ def examine(database: Database) -> Diagnostics:
 
 
 def _collect(
-    connection: PostgresConnection, database: Database, holders: list[SnapshotHolder]
+    connection: PostgresConnection, database: Database, holders: list[SnapshotHolder], stuck: list[StuckClient]
 ) -> PostgresDiagnostics:
     schema = database.schema
     role, is_read_only, settings_off, may_install = connection.execute(_ROLE, (schema,)).fetchone()
@@ -125,4 +143,5 @@ def _collect(
         settings_off=settings_off,
         clock_offset=database.clock.skew / 1000,
         holders=holders,
+        stuck_clients=stuck,
     )

@@ -51,6 +51,12 @@ AND (state = 'active' AND wait_event_type = 'Client' AND query_start < clock_tim
         SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 AND objid = {ALL_FLOWS} AND granted
             AND classid = CAST('dibs_meta'::regclass AS oid))))
 """  # noqa: S608 -- of constants
+# Behind a pooler, only the lock on the worker's row leads to its session.
+_DISCONNECT_POOLED = """
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+WHERE usename = current_user AND backend_xid = (SELECT xmax FROM dibs_workers WHERE id = ?)
+    AND state = 'active' AND wait_event_type = 'Client' AND query_start < clock_timestamp() - make_interval(secs => ?)
+"""
 # Served by dibs_running: one worker's receipts are a range. The last column tells whether the job must wait.
 _HELD = f"""
 SELECT seq, receipt, (SELECT strpos(headers, '"{ON_LOST}":') > 0 FROM dibs_calls WHERE seq = job.seq)
@@ -127,7 +133,8 @@ class Recovery:
             if suspect not in self._find_suspects():
                 return False
             if (found := row.fetchone()) is None:
-                self._connection.execute(_DISCONNECT, (suspect[0], lease.LEASE))
+                for statement in (_DISCONNECT, _DISCONNECT_POOLED):
+                    self._connection.execute(statement, (suspect[0], lease.LEASE))
                 return False
             worker, wait = Worker(*found), lease.LEASE + STOP_TIME
             held = self._connection.execute(_HELD, (wait, worker.id, *receipts_of(worker.id))).fetchall()

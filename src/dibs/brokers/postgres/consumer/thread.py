@@ -12,9 +12,12 @@ import math
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from itertools import starmap
 from operator import attrgetter
 
+from dibs.brokers.batches import ungrouped
 from dibs.brokers.faults import Rejected
+from dibs.brokers.postgres import vanished
 from dibs.brokers.postgres.consumer import lease, task_rows
 from dibs.brokers.postgres.consumer.fast_path import PipeliningConsumer
 from dibs.brokers.postgres.consumer.mailbox import Mailbox, Requests
@@ -22,6 +25,7 @@ from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost, Refused
 from dibs.brokers.postgres.wakeups import Polling
+from dibs.brokers.rates import as_unstarted
 from dibs.brokers.sql.claimed_rows import FREE_JOBS
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
 from dibs.brokers.sql.split_batch import SplitBatch, split
@@ -32,7 +36,8 @@ from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.backoff import Backoff
 from dibs.model.headers import FLOW
 from dibs.model.keys import KEYS, Declared
-from dibs.outcome import Dead, Done, RetryIn
+from dibs.model.message import Delivery
+from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
 from dibs.schedules.registrations import Registration
 from dibs.system.polling import poll_for
 
@@ -42,7 +47,7 @@ _LOG = logging.getLogger("dibs.postgres")
 _BACKOFF = Backoff(first=0.05, limit=2.0)
 #: Seconds between two warnings about the same cause of an outage.
 _WARN_EVERY = 60.0
-#: Seconds between two readings of the server's clock.
+#: Seconds between two readings of the server's clock, and two searches for vanished clients.
 _CLOCK_EVERY = 10.0
 #: From this many outcomes on, the claim goes ahead of them, so that the next jobs run while the server records them.
 _MANY_OUTCOMES = 32
@@ -74,6 +79,10 @@ class ConsumerThread:
         self._next_comparison = math.inf
         self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
         self._session = self._connect_first()
+        self._may_search = True
+        self._jumps = database.clock.jumps
+        #: The receipts of the jobs that it held when the clock jumped. Their deadlines are wrong by this machine's.
+        self._before_jump: frozenset[Receipt] = frozenset()
         self._polling = Polling(is_notified=database.may_notify and not self._session.connection.is_pooled)
         self._session.connection.before_waiting = mailbox.announce
         self._waker = mailbox.for_thread.fileno()
@@ -141,6 +150,7 @@ class ConsumerThread:
                     mailbox.end_lease(self._session.lease.end_after_loss())
                     self._reconnect()
                     has_reconnected = True
+                self._follow_clock()
                 if is_closing:
                     self._record(split(self._requests.outcomes))
                     self._consumer.close()
@@ -162,6 +172,23 @@ class ConsumerThread:
         if isinstance(error, Rejected):  # a few more attempts store the other outcomes
             return bool(self._requests.outcomes) and self._failures < _MOST_LAST_ATTEMPTS
         return isinstance(error, BrokerBusy)
+
+    def _follow_clock(self) -> None:
+        """After a jump, read the server's clock. Requeue the jobs that the executors then take for expired."""
+        clock, requests = self._database.clock, self._requests
+        if clock.is_stale:
+            self._database.read_clock(self._session.connection)
+        if clock.jumps != self._jumps:
+            self._jumps, self._before_jump = clock.jumps, frozenset(self._consumer.held)
+        if self._before_jump and any(starmap(self._is_misjudged, ungrouped(requests.outcomes))):
+            requests.outcomes = [
+                (as_unstarted(each[0]), Released()) if self._is_misjudged(*each) else each
+                for each in requests.outcomes
+            ]
+
+    def _is_misjudged(self, delivery: Delivery, outcome: Outcome) -> bool:
+        has_expired = isinstance(outcome, Dead) and outcome.run is None and delivery.message.expires is not None
+        return has_expired and delivery.receipt in self._before_jump
 
     def _turn(self) -> None:
         mailbox, polling = self._mailbox, self._polling
@@ -350,6 +377,7 @@ class ConsumerThread:
         if time.monotonic() >= self._next_clock_reading:
             self._database.read_clock(self._session.connection)
             self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
+            self._may_search = self._may_search and vanished.end_stuck(self._session.connection, self._session.id)
         if time.monotonic() >= self._next_comparison:
             self._session.requeue_orphans(self._consumer.held)
             self._next_comparison = math.inf

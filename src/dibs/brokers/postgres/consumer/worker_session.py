@@ -6,9 +6,10 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 
-from dibs.brokers.postgres import session, wakeups
+from dibs.brokers.postgres import session, timeouts, wakeups
 from dibs.brokers.postgres.consumer import lease, recovery, restoring
 from dibs.brokers.postgres.consumer.depths import PostgresDepths
 from dibs.brokers.postgres.database import Database
@@ -27,7 +28,7 @@ from dibs.ledger.snapshot import WorkerInfo
 #: Seconds between two notifications of ends. A caller keeps looking for longer than that after each.
 _ANNOUNCE_EVERY = 0.01
 #: Seconds that a statement waits for a lock. No heartbeat is sent meanwhile.
-_LOCK_TIMEOUT = 2.0
+_LOCK_TIMEOUT, _BRIEF_LOCK_TIMEOUT = 2.0, 0.05
 #: Seconds between two readings of the other workers' statuses. It grows with every `_SURVEYED` of them.
 _SURVEY_EVERY, _SURVEYED = 0.2, 16
 
@@ -105,6 +106,12 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
             self.recovery.expect_peer()
         self.lease.has_cancels |= wakeups.CANCEL in payloads
         return [self._queues[payload] for payload in payloads if payload in self._queues]
+
+    @contextmanager
+    def waiting_briefly(self) -> Iterator[None]:
+        timeouts.limit_waits(self._connection, _BRIEF_LOCK_TIMEOUT)
+        yield
+        timeouts.limit_waits(self._connection, _LOCK_TIMEOUT)  # the commit waits for others that notify
 
     def maintain(self) -> bool:
         """Tell whether to look for cancel requests. The consumer's thread calls `heartbeat`."""

@@ -26,7 +26,7 @@ _PLACE = (*_SERVER, "load_balance_hosts")
 _FRESH = 60.0
 
 #: The values of `_SERVER`.
-Server = tuple[object, ...]
+Server = tuple[str | int | None, ...]
 
 
 class Hosts:

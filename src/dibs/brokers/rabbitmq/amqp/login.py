@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import copy
 import ssl
 from pathlib import Path
@@ -11,8 +12,9 @@ import pika
 
 from dibs.brokers.rabbitmq.url_options import HEARTBEAT
 from dibs.errors import BadURL, BrokerError
+from dibs.model.names import CALL_THREAD
 from dibs.model.url import Address, Login
-from dibs.process.threads import in_thread
+from dibs.process.threads import Pool
 
 #: Seconds for a TCP connect, and for the whole login.
 _CONNECT_TIMEOUT = 5.0
@@ -50,8 +52,10 @@ async def with_password(given: pika.ConnectionParameters, login: Login | None) -
     """
     if login is None:
         return given
+    # User code must not find an event loop. The shared threads may all be waiting for this login.
+    context, threads = contextvars.copy_context(), Pool(CALL_THREAD, is_daemon=False)
     try:
-        password = (await in_thread(login))["password"]  # user code must not find an event loop
+        password = (await threads.run(lambda: context.run(login)))["password"]
     except BrokerError as error:
         raise ConnectionError(str(error)) from error
     renewed = copy.copy(given)

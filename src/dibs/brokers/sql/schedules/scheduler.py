@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import itertools
+import logging
 import math
 import time
 from collections.abc import Collection
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import msgspec
 
@@ -17,12 +18,16 @@ from dibs.brokers.sql.schedules.schedule_table import ScheduleTable, lock_name
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import COLUMNS
 from dibs.brokers.tables import queries, tags
-from dibs.errors import BrokerError
+from dibs.errors import BrokerBusy, BrokerError
 from dibs.ledger.job_info import JobInfo
 from dibs.model.checkpoints import count_saves
+from dibs.model.headers import SCHEDULE
 from dibs.model.merging import HeaderWarnings
 from dibs.model.message import Message
+from dibs.schedules.records import Record
 from dibs.schedules.registrations import Registration
+
+_LOG = logging.getLogger("dibs.worker")
 
 #: Seconds between two checks for other processes' changes. The first tick after a `put` can be this late.
 _POLL = 0.9
@@ -77,6 +82,11 @@ class SqlScheduler:
         self._polls = 0
         #: The ids of the jobs that the last step has tried to store.
         self._tried_ids: list[str] = []
+        #: The schedules whose ticks got no lock, each with the monotonic time of its next attempt.
+        self._blocked: dict[str, float] = {}
+        #: The jobs of the step that is under way.
+        self._ticking: _Jobs | None = None
+        self._has_only_blocked = False
 
     def poll(self) -> float:
         """Handle one batch of due schedules, and return the seconds until the next call."""
@@ -89,6 +99,8 @@ class SqlScheduler:
             wake, _ = self._peek(reads_workers=False)
         now, self.next_tick = self._jobs.now(), wake - self._jobs.skew
         self.is_caught_up = wake > min(now, self._registration.started)
+        if self._has_only_blocked and wake <= now:
+            return _POLL / 4
         return max(0.0, min(_POLL, (wake - now) / 1000))
 
     def close(self) -> None:
@@ -111,13 +123,34 @@ class SqlScheduler:
 
         Each namespace has its own lock, so both can find an id free. The next step sees it, and chooses another.
         """
-        earlier, self._tried_ids = self._tried_ids, []
+        earlier, self._tried_ids, self._ticking = self._tried_ids, [], None
         try:
             return self._step()
+        except BrokerBusy as error:
+            if not self._set_aside(error):
+                raise
+            return False
         except BrokerError as error:
             if not self._jobs.is_duplicate(error) or self._tried_ids == earlier:  # a repeat has another cause
                 raise
             return False
+
+    def _set_aside(self, error: BrokerBusy) -> bool:
+        """Let the other schedules go on without the one whose job has got no lock. False: there is none."""
+        if self._ticking is None or (name := self._ticking.schedule) is None:
+            return False
+        if name not in self._blocked:
+            _LOG.warning("A tick waits for a lock that another client holds. schedule=%r error=%s", name, error)
+        self._blocked[name] = time.monotonic() + _POLL
+        return True
+
+    def _choose(self, table: ScheduleTable, now: int) -> list[Record]:
+        """Return the due schedules, without those that are set aside."""
+        due = table.due(now, _BATCH + len(self._blocked))
+        self._blocked = {each.name: self._blocked[each.name] for each in due if each.name in self._blocked}
+        chosen = [each for each in due if self._blocked.get(each.name, 0.0) <= time.monotonic()]
+        self._has_only_blocked = bool(due) and not chosen
+        return chosen
 
     def _step(self) -> bool:
         """Follow the workers and enqueue due ticks. False: another transaction is changing the schedules."""
@@ -134,13 +167,14 @@ class SqlScheduler:
             if not self._has_joined or worker_ids != self._worker_ids:
                 self._registrations = list(self._known.read(self._session, self._prefix).values())
                 schedules.follow_registrations(table, table.all(only_declared=True), self._registrations, now)
-            due, deadline = table.due(now, _BATCH), time.monotonic() + _LONGEST
-            jobs = _Jobs(self._session, changing, self._prefix, self._header_warnings)
+            due, deadline = self._choose(table, now), time.monotonic() + _LONGEST
+            jobs = self._ticking = _Jobs(self._session, changing, self._prefix, self._header_warnings)
             self._tried_ids = jobs.ids
-            for first in range(0, len(due), _PART):
-                schedules.tick(table, jobs, due[first : first + _PART], self._registrations, now)
-                if time.monotonic() > deadline:
-                    break
+            with self._session.waiting_briefly() if due and self._blocked else nullcontext():
+                for first in range(0, len(due), _PART):
+                    schedules.tick(table, jobs, due[first : first + _PART], self._registrations, now)
+                    if time.monotonic() > deadline:
+                        break
             if due:  # a tick whose job has started must not be undone, and enqueued again
                 self._jobs.gate.make_durable(self._connection)
         self._has_joined, self._worker_ids = True, worker_ids
@@ -158,6 +192,8 @@ class _Jobs:
         self._header_warnings = warnings
         #: The ids that `enqueue` has chosen.
         self.ids: list[str] = []
+        #: The schedule of the last of them.
+        self.schedule: str | None = None
 
     def find_jobs(self, ids: Collection[str]) -> dict[str, JobInfo]:
         found = queries.find(self._connection, ids, prefix=self._prefix, now=self._jobs.now())
@@ -177,6 +213,7 @@ class _Jobs:
                 return job_id
             job_id = f"{job.id}.{number}"
         self.ids.append(job_id)
+        self.schedule = job.headers.get(SCHEDULE)
         # The schedule has the broker's times, and a message has this machine's.
         times = {name: at - self._jobs.skew for name in ("enqueued", "due", "expires") if (at := getattr(job, name))}
         if merged := self._changing.insert_tick(msgspec.structs.replace(job, id=job_id, **times)):

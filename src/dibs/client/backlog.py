@@ -1,0 +1,53 @@
+"""Counts the timeout of an async call from the call, although it first waits for a thread.
+
+Only an outage counts. While the broker answers, a call may wait for a thread for any time.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, HandoverUncertain
+from dibs.process.deadlines import within
+
+T = TypeVar("T")
+
+
+class Backlog:
+    """What the async calls of one app have learnt about its broker. Thread-safe."""
+
+    def __init__(self) -> None:
+        #: When a call last succeeded, in monotonic time.
+        self._answered = 0.0
+        #: When a call last met an outage, and the error for those behind it.
+        self._outage: tuple[float, type[BrokerError]] = 0.0, BrokerUnavailable
+
+    def from_now(self, call: Callable[[], T], timeout: float) -> Callable[[], T]:
+        """Return the call for another thread. In an outage it gets only what is left of `timeout`."""
+        called = time.monotonic()
+
+        def run() -> T:
+            __tracebackhide__ = True
+            left = self._left(max(called, self._answered), timeout)
+            try:
+                result = within(left, call)
+            except (BrokerBusy, BrokerUnavailable, HandoverUncertain) as error:
+                self._outage = time.monotonic(), BrokerBusy if isinstance(error, BrokerBusy) else BrokerUnavailable
+                raise
+            self._answered = time.monotonic()
+            return result
+
+        return run
+
+    def _left(self, since: float, timeout: float) -> float | None:
+        failed, kind = self._outage
+        if failed <= since:
+            return None
+        if (left := since + timeout - time.monotonic()) <= 0:
+            raise kind(
+                f"This call has waited for {timeout:g} s behind others that found the broker busy or unreachable: "
+                "nothing was stored. Try again later."
+            )
+        return left
