@@ -53,6 +53,8 @@ class Watch(Protocol):
 
     #: Whether a save has raised `JobInterrupted`. The job is then requeued, however the run ends.
     is_interrupted_at_save: bool
+    #: The last answer of `is_lost` was True. The task may have ended early, in the belief that this does not count.
+    may_have_given_up: bool
 
     @property
     def keeps_log(self) -> bool:
@@ -66,7 +68,7 @@ class Watch(Protocol):
 
     @property
     def is_stopped(self) -> bool:
-        """Whether the run must end because of `on_lost="stop"`. Its outcome does not count."""
+        """Whether its outcome does not count, because of `on_lost="stop"` or `may_have_given_up`."""
         ...
 
     @property
@@ -225,8 +227,8 @@ class CurrentJob(msgspec.Struct, frozen=True):
         """Whether the worker has lost touch with the broker, so that another worker may run the job.
 
         It is also set during an outage, in which no job moves. If the job stays with this worker, it becomes False
-        again and the run's outcome counts. So do not return early, which could record half a job as done. Raise
-        `Snooze(0)`, or give the task `on_lost="stop"`. Always False on SQLite.
+        again. A task may give up: if it last read True, its job runs again without using an attempt, whatever the
+        run returns or raises. `on_lost="stop"` does that without a check. Always False on SQLite.
         """
         return self._watch.is_lost()
 

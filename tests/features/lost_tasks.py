@@ -47,6 +47,24 @@ def stubborn(key):
     return current_job().attempt
 
 
+def watchful(key):
+    """With "continue". A run that has seen the loss returns, raises, or waits for its end."""
+    if not begin(key):
+        return current_job().attempt
+    while not current_job().is_lost:
+        time.sleep(0.05)
+    record(LOG, "lost", key)
+    if key == "raises":
+        raise ConnectionError
+    while key == "waits" and current_job().is_lost:
+        time.sleep(0.05)
+    return "first run"
+
+
+async def awatchful(key):
+    return await asyncio.to_thread(watchful, key)
+
+
 def make_app(url, namespace):
     app = Dibs(url, namespace=namespace, defaults={"on_lost": "stop", "retries": 0})
     app.task(name="polite", limit=Limit("one", running=1))(polite)
@@ -54,6 +72,9 @@ def make_app(url, namespace):
     app.task(name="stubborn")(stubborn)
     app.task(name="stubborn_limited", limit=Limit("two", running=1))(stubborn)
     app.task(name="follower", limit=Limit("two", running=1), on_lost="continue")(begin)
+    app.task(name="watchful", on_lost="continue")(watchful)
+    app.task(name="awatchful", on_lost="continue")(awatchful)
+    app.task(name="once", on_lost="continue", on_crash="bury")(watchful)
     return app
 
 

@@ -5,6 +5,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from dibs import JobFailed
 from tests.features.lost_tasks import make_app
 from tests.support.evidence import events
 from tests.support.proxy import Proxy
@@ -38,7 +39,7 @@ def start_worker(app, url, proxy, tmp_path):
 
     def start(*, is_distant):
         own = PORT.sub(str(proxy.port), url) if is_distant else url
-        command = ["tests.features.lost_tasks:app", "--url", own, "-p", "1", "-c", "3"]
+        command = ["tests.features.lost_tasks:app", "--url", own, "-p", "1", "-c", "5"]
         return stack.enter_context(Worker(*command, directory=tmp_path / "logs", env=env)).wait_ready()
 
     with ExitStack() as stack:
@@ -56,6 +57,22 @@ def test_an_outage_stops_the_runs_and_their_jobs_run_again_without_an_attempt(ap
     proxy.accept()
 
     assert [job.result(TIMEOUT) for job in jobs] == [1, 1]
+
+
+def test_a_run_that_gives_up_because_it_is_lost_is_not_recorded_as_done(app, proxy, start_worker, tmp_path):
+    calls = {"returns": "watchful", "async": "awatchful", "raises": "watchful", "waits": "watchful", "once": "once"}
+    *jobs, once = [app.tasks[name].enqueue(key) for key, name in calls.items()]
+    start_worker(is_distant=True)
+    until(lambda: len(events(tmp_path / "events", "start")) == 5)
+
+    proxy.refuse()
+    proxy.cut()
+    until(lambda: len(events(tmp_path / "events", "lost")) == 5)
+    proxy.accept()
+
+    assert [job.result(TIMEOUT) for job in jobs] == [1, 1, 1, "first run"]
+    with pytest.raises(JobFailed, match="does not repeat it"):
+        once.result(TIMEOUT)
 
 
 @pytest.mark.parametrize("fault", ["reset", "silence"])

@@ -21,10 +21,11 @@ from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
 from dibs.model import codec
 from dibs.model.message import Message, now_ms
-from dibs.model.options import Policy
+from dibs.model.options import Policy, find_snooze
 from dibs.model.serialization.conversions import is_job, refuse_value
 from dibs.model.serialization.encrypted import SECRET_MODULE
 from dibs.model.serialization.value_paths import find_unwritable, format_path
+from dibs.model.start_marks import bury_lost_run
 from dibs.outcome import (
     LOG_LINES,
     RESULT_BYTES,
@@ -57,6 +58,7 @@ _OF_PRIVATE = "it has no JSON form."
 _UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
 _NOT_KEPT = "result is not kept: %s job=%s task=%s"
 _CHANGED = "result will arrive changed: %s job=%s task=%s"
+_GAVE_UP = "the outcome of a run is dropped, because it has read %s as True job=%s task=%s"
 _UNSTARTED = (
     "never ran: a decorator returned without starting the function's body. The decorator must call a plain function, "
     "await a coroutine function, and iterate over a generator."
@@ -70,6 +72,7 @@ class Unwatched:
     is_cancelled = False
     is_stopped = False
     is_interrupted_at_save = False
+    may_have_given_up = False
 
     @property
     def worker(self) -> str:
@@ -187,8 +190,8 @@ class Call(msgspec.Struct, frozen=True):
         if known_pid() != pid:
             exit_child(None)
         run = Run(started, now_ms(), watch.lines())
-        if watch.is_interrupted_at_save:  # otherwise half a job could count as done
-            return Released()
+        if watch.is_interrupted_at_save or watch.may_have_given_up:  # otherwise half a job could count as done
+            return self._give_back(watch, run)
         if self.body is None and (  # where `Secret` is used, a number may be one that must not be stored
             result is None or (type(result) is int and result.bit_length() < 64 and SECRET_MODULE not in sys.modules)
         ):
@@ -237,8 +240,8 @@ class Call(msgspec.Struct, frozen=True):
         if known_pid() != pid:
             exit_child(None)
         run = Run(started, now_ms(), watch.lines())
-        if watch.is_interrupted_at_save:
-            return Released()
+        if watch.is_interrupted_at_save or watch.may_have_given_up:
+            return self._give_back(watch, run)
         if type(result) not in _NEVER_AWAITABLE and inspect.iscoroutine(result):
             why = "returned a coroutine that was never awaited, so it never ran. Write `return await …`."
             return self._never_ran(result, why, run)
@@ -328,8 +331,8 @@ class Call(msgspec.Struct, frozen=True):
         run = Run(started, now_ms(), watch.lines())
         if watch.is_cancelled:
             return Cancelled(run)
-        if watch.is_interrupted_at_save:
-            return Released()
+        if watch.is_interrupted_at_save or (watch.may_have_given_up and find_snooze(error) is None):
+            return self._give_back(watch, run)
         watch.explain(error)
         if is_success(error):
             outcome = self._done(watch, None, run)
@@ -341,6 +344,14 @@ class Call(msgspec.Struct, frozen=True):
                 if integration.on_failure is not None:
                     integration.on_failure(CurrentJob(self.message, watch, self.policy, self.signature), error)
         return outcome
+
+    def _give_back(self, watch: Watch, run: Run) -> Outcome:
+        """Return the outcome of a run that may have done only a part of its job."""
+        if not watch.is_interrupted_at_save:
+            run = self._warn(_GAVE_UP, "is_lost", run)
+        if self.policy.on_crash == "bury":
+            return bury_lost_run("The task ended after it had read is_lost as True.", run)
+        return Released()
 
     def _never_ran(self, result: Any, why: str, run: Run) -> Outcome:
         """Return the outcome of a function that returned before its work had started."""

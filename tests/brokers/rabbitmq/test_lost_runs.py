@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from dibs import Dibs
 from dibs.brokers import connect
 from dibs.brokers.rabbitmq.amqp import lease
+from dibs.brokers.rabbitmq.gate.consumer import consumer as gate_consumer
 from dibs.brokers.rabbitmq.gate.consumer.participant import Participant
 from dibs.brokers.rabbitmq.gate.protocol import WorkOrder
 from dibs.brokers.rabbitmq.queues.consumer import receiver
@@ -148,6 +149,26 @@ def test_the_outcome_of_a_limited_job_that_no_other_worker_has_taken_counts(worl
     assert [each.message.attempt for each in receive(other, 1)] == [2]
 
 
+@pytest.mark.parametrize(("outcome", "status"), [(success, "done"), (death, "ready")])
+def test_a_worker_that_stops_before_the_leaders_word_stores_only_a_success(
+    world, proxy, distant, monkeypatch, outcome, status
+):
+    _, consumer = near_leader(world), gated(distant)
+    distant.send([limited(id="job")])
+    (held,) = receive(consumer, 1)
+    monkeypatch.setattr(Participant, "on_order", lambda *_: None)
+    monkeypatch.setattr(gate_consumer, "_VERDICT_TIMEOUT", 0.0)
+    reset(proxy, consumer)
+    consumer.settle([(held, outcome(held))])
+    proxy.accept()
+    until(lambda: consumer._participant.reporter.is_connected)
+
+    consumer.close()
+
+    until(lambda: world.open().ledger.job("job").status == status)
+    assert distant.dead("a", limit=1) == []
+
+
 def test_the_retry_of_a_lost_plain_job_is_not_sent_again_on_the_next_connection(world, proxy, distant):
     distant.send([job("a", id="job")])
     loser = distant.consume(["a"], limit=1)
@@ -206,6 +227,17 @@ def test_a_plain_job_that_must_stop_is_delayed_when_its_worker_is_lost(world, mo
 
     assert (again.message.due or 0) >= before + 500
     assert (again.message.attempt, again.returns) == (1, 1)
+
+
+def test_the_ledger_shows_that_wait_and_a_burst_worker_stays_for_it(world):
+    world.open().send([job("a", id="job", headers=STOP)])
+    with world.channel() as dying:
+        until(lambda: dying.basic_get(world.stored("a"))[0] is not None)
+    consumer = world.open().consume(["a"], limit=1)
+
+    until(lambda: not consumer.receive(1) and world.open().ledger.job("job").status == "delayed")
+
+    assert (world.open().ledger.job("job").attempt, consumer.flush()) == (1, False)
 
 
 def test_a_plain_job_that_must_stop_is_not_delayed_by_a_requeue_or_by_its_own_worker(world):

@@ -264,7 +264,7 @@ class BrokerClient:
                 consumer.settle(outcomes)
         except ReceiptLost as error:
             self.faults.succeed("settle")
-            log.warning("jobs ended after the broker took them back; they run again jobs=%s", ids(error.deliveries))
+            log.warning("jobs ended after the broker took them back; outcomes dropped jobs=%s", ids(error.deliveries))
             if self.tally is not None:
                 lost = [delivery.receipt for delivery in error.deliveries]
                 self.tally.count(ended for ended in outcomes if ended[0].receipt not in lost)

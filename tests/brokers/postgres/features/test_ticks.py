@@ -3,9 +3,11 @@
 import pytest
 
 from dibs import Every
+from dibs.brokers.postgres.consumer import worker_session
 from dibs.brokers.postgres.tables.job_table import PostgresJobTable
 from tests.brokers.postgres.gate_races import race_fixture  # noqa: F401
 from tests.schedules.stage import history, on, stage_fixture, stored  # noqa: F401
+from tests.support.waiting import receive
 
 pytestmark = pytest.mark.parametrize("world", ["postgres"], indirect=True)
 
@@ -101,3 +103,22 @@ def test_a_duplicate_key_that_repeats_is_reported(stage, app):
     stage.advance(minutes=1)
 
     stage.until(lambda: worker.consumer.faults.has_rejection)
+
+
+def test_a_tick_that_gets_no_lock_stops_no_other_job_and_no_other_schedule(stage, monkeypatch, caplog):
+    monkeypatch.setattr(worker_session, "_LOCK_TIMEOUT", 0.2)
+    app = stage.app(schedule=Every(minutes=1), unique=True)
+    app.task(name="other", schedule=Every(minutes=1))(lambda: None)
+    worker = stage.start(app)
+    worker.scheduler.poll()
+    with stage.world.connect() as holder:
+        holder.execute("BEGIN")
+        holder.execute("SELECT pg_advisory_xact_lock('dibs.dibs_merges'::regclass::int, generate_series(0, 255))")
+        stage.advance(minutes=1)
+
+        stage.until(lambda: history(app, "other"))
+
+        assert [each.message.task for each in receive(worker.consumer, 1)] == ["other"]
+        assert (history(app), worker.consumer.faults.has_any) == ([], False)
+    stage.until(lambda: history(app) == ["00:01 waiting"])
+    assert caplog.text.count("A tick waits for a lock that another client holds. schedule='note'") == 1

@@ -63,3 +63,16 @@ def test_during_an_alarm_the_heartbeats_of_the_server_are_enough(played):
     assert played.ended_at is None
     played.run(2 * HEARTBEAT - 1)
     assert played.ended_at is not None
+
+
+@pytest.mark.parametrize("is_answered", [True, False])
+def test_after_a_freeze_the_server_gets_a_moment_to_answer(played, is_answered):
+    played.now += 2.5 * HEARTBEAT
+    played.run(2)
+    assert played.ended_at is None
+
+    if is_answered:
+        played.lease.renew(sent=played.now)
+    played.run(2)
+
+    assert (played.ended_at is None) == is_answered

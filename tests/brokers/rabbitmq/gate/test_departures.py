@@ -76,6 +76,7 @@ def test_the_wait_ends_when_the_worker_returns_without_the_run(server, stopping)
     server.run(1)
 
     assert server.starts == ["a", "a"]
+    assert [job.message.returns for job in stopping.jobs.values()] == [0]
 
 
 def test_a_worker_that_returns_with_the_run_keeps_the_job(server, stopping):

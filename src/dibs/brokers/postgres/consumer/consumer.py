@@ -205,7 +205,7 @@ class PostgresConsumer:
         if refused := self._mailbox.take_refused():
             ids = ",".join(each.message.id for each in refused[:10])
             _LOG.warning(
-                "Jobs ended after the broker took them back; they run again. count=%d jobs=%s", len(refused), ids
+                "Jobs ended after the broker took them back; outcomes dropped. count=%d jobs=%s", len(refused), ids
             )
 
     def _check_caller(self) -> None:

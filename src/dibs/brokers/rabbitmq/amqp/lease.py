@@ -20,6 +20,8 @@ from dibs.model.lost_runs import STOP_TIME
 
 #: The heartbeats that a lease lasts at most, and the checks and requests in each.
 _BEATS, _STEPS = 2, 16
+#: The steps that a process has to get an answer when it wakes from a freeze. If the server has closed, it sees that.
+_STEPS_AFTER_FREEZE = 3
 #: TCP sends no more than this to a peer whose acknowledgements do not arrive. An answer may be queued behind it.
 _BURST_BYTES = 64 * 1024
 
@@ -42,6 +44,7 @@ class Lease:
         #: During an alarm, the server neither reads the connection nor closes it for silence.
         self.is_blocked = False
         self._heard, self._received = time.monotonic(), connection.bytes_received
+        self._checked = self._heard
         self._check()
 
     def renew(self, sent: float) -> None:
@@ -51,11 +54,14 @@ class Lease:
     def _check(self) -> None:
         if not self._connection.is_open:
             return
-        now = time.monotonic()
+        now, length = time.monotonic(), _BEATS * (self._heartbeat - self.step)
+        if now - self._checked > self._heartbeat:
+            self._heard = max(self._heard, now - length + _STEPS_AFTER_FREEZE * self.step)
+        self._checked = now
         if self._connection.bytes_received - self._received > (0 if self.is_blocked else _BURST_BYTES):
             self.renew(now - self.step - self._heartbeat / 2)  # the age of pika's last heartbeat
         asyncio.get_running_loop().call_later(self.step, self._check)
-        if now >= self._heard + _BEATS * (self._heartbeat - self.step):
+        if now >= self._heard + length:
             self._on_end()
 
 

@@ -63,6 +63,7 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
     _notes: Notes | None = None
     #: Whether the run was interrupted because its job was cancelled.
     is_cancelled: bool = False
+    may_have_given_up: bool = False
     # Only a run with checkpoints sets these.
     _saves: SaveSender | None = None
     _save_wait: SaveWait | None = None
@@ -79,8 +80,8 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
 
     @property
     def is_stopped(self) -> bool:
-        """Whether the run must end because it is lost."""
-        return self._number in self._link.stopped
+        """Whether the run's outcome does not count because it is lost."""
+        return self.may_have_given_up or self._number in self._link.stopped
 
     @property
     def worker(self) -> str:
@@ -120,7 +121,8 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
         """Return whether the broker has taken the job back."""
         with self._masked():
             self._link.poll()
-        return self._number in self._link.lost
+        self.may_have_given_up = is_lost = self._number in self._link.lost
+        return is_lost
 
     def save(self, header: Callable[[], str] | None) -> bool:
         """Send the checkpoints soon, and return whether the worker is stopping or has lost the job."""

@@ -49,6 +49,9 @@ _ROUND_TRIPS, _LONGEST_WAIT = 10, 2.0
 #: Seconds for which a job of a paused task is delayed each time that it arrives.
 _PAUSE_DELAY = 30.0
 
+#: The most seconds that a closing worker waits to hear whether it still has its lost jobs. A takeover needs four.
+_VERDICT_TIMEOUT = 6.0
+
 
 class GatedConsumer(RabbitConsumer):
     def __init__(
@@ -176,7 +179,8 @@ class GatedConsumer(RabbitConsumer):
             super()._disconnect(timeout)
             return
         participant.take(0)
-        leaving = participant.link.begin(participant.leave) if participant.reporter.is_connected else None
+        leave = partial(participant.leave, patience=min(_VERDICT_TIMEOUT, timeout() - 1 if timeout else math.inf))
+        leaving = participant.link.begin(leave) if participant.reporter.is_connected else None
         try:
             super()._disconnect(timeout)
             if leaving is not None:
@@ -189,6 +193,7 @@ class GatedConsumer(RabbitConsumer):
     ) -> Replacement | None:
         if isinstance(hold, GatedReceipt):
             hold.is_retried, hold.pause = isinstance(outcome, RetryIn), pause_of(outcome)
+            hold.has_failed = isinstance(outcome, RetryIn | Dead)
             hold.dropped_keys = dropped_keys(message, outcome)
             hold.keeps_keys = isinstance(outcome, FannedOut) and covered_keys(outcome.message.headers) is not None
         first = super()._prepare(hold, message, outcome)

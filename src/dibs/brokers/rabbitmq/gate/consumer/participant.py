@@ -261,15 +261,17 @@ class Participant:
             else:
                 self._worker_state.give_back(self._forget(receipt))
 
-    async def leave(self, connection: AmqpConnection) -> None:
-        """Release the unsettled jobs, store the pending outcomes, and send the last report."""
+    async def leave(self, connection: AmqpConnection, *, patience: float) -> None:
+        """Release the unsettled jobs, store the pending outcomes, and send the last report.
+
+        Args:
+            patience: the most seconds to wait for the leader's word on lost jobs.
+        """
         self._queues = ()
         self._decline_arrived(lambda *_: True)
         self.settle((), (), [receipt for receipt in self._receipts.values() if not receipt.is_over])
         try:
-            while self._doubtful:
-                self._answered.clear()
-                await self._answered.wait()
+            await self._end_doubts(patience)
             if self._withheld:  # the leader may be leaving too, so wait only for the server's confirm
                 await self.reporter.flush()
                 self._store_withheld(list(self._withheld))
@@ -313,7 +315,7 @@ class Participant:
         elif dropped := [self._receipts[token] for token in self._doubtful.intersection(order.taken)]:
             ids = ",".join(receipt.key[1] for receipt in dropped[:10] if receipt.key)
             _log.warning(
-                "Jobs ended after the broker took them back; they run again. count=%d jobs=%s", len(dropped), ids
+                "Jobs ended after the broker took them back; outcomes dropped. count=%d jobs=%s", len(dropped), ids
             )
             for receipt in dropped:
                 self._doubtful.remove(_token(receipt))
@@ -322,6 +324,19 @@ class Participant:
         self._doubtful -= regained
         self._begin_storing(regained)
         self._answered.set()
+
+    async def _end_doubts(self, patience: float) -> None:
+        """Without the leader's word, store successes and drop failures. Only a failure can break an order."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience):
+                while self._doubtful:
+                    self._answered.clear()
+                    await self._answered.wait()
+        unanswered, self._doubtful = self._doubtful, set()
+        for token in [token for token in unanswered if self._receipts[token].has_failed]:
+            unanswered.remove(token)
+            self._worker_state.give_back(self._forget(self._receipts[token]))
+        self._begin_storing(unanswered)
 
     def _begin_storing(self, tokens: Collection[str]) -> None:
         """Begin to store these outcomes, or go on after a doubt."""

@@ -66,15 +66,16 @@ class Departures:
         """Take the jobs whose runs must have ended, and those of a worker that has returned."""
         receipts = []
         for each in self._stopping.copy():
-            if self._lifecycle.ticks > each.since + self._stop_ticks or self._registry.has_returned(each.peer):
+            has_returned = self._registry.has_returned(each.peer)
+            if has_returned or self._lifecycle.ticks > each.since + self._stop_ticks:
                 self._stopping.remove(each)
-                self._take(each.peer, list(each.peer.holds))
+                self._take(each.peer, list(each.peer.holds), may_have_died=not has_returned)
                 receipts += each.receipts
         return receipts
 
-    def _take(self, peer: Peer, tokens: list[str]) -> None:
+    def _take(self, peer: Peer, tokens: list[str], *, may_have_died: bool = True) -> None:
         lifecycle, is_complete = self._lifecycle, self._takeover.is_complete
-        for token in peer.report.holds.keys() & tokens:
+        for token in peer.report.holds.keys() & tokens if may_have_died else ():
             # The result is the same if the next leader reads the report again.
             self._renewals.count_returns(token, peer.report.holds[token].returns + 1)
         # It may have stored a retry without reporting it.

@@ -94,8 +94,8 @@ class RabbitConsumer:
         """Do nothing: no call waits for the server."""
 
     def flush(self) -> bool:
-        """Return True: `run_in_background` changes nothing."""
-        return True
+        """Return False while a lost worker's job is on its way back. `run_in_background` changes nothing."""
+        return time.monotonic() >= self._receiver.awaited_until
 
     def schedule(self, member: Registration) -> Scheduler:
         return self._start_scheduler(member)

@@ -138,7 +138,16 @@ class HeldMessage:
 class GatedReceipt(HeldMessage):
     """The receipt of a gated job. It has no session, because the leader holds the message."""
 
-    __slots__ = ("dropped_keys", "is_forgotten", "is_retried", "is_unstarted", "keeps_keys", "pause", "position")
+    __slots__ = (
+        "dropped_keys",
+        "has_failed",
+        "is_forgotten",
+        "is_retried",
+        "is_unstarted",
+        "keeps_keys",
+        "pause",
+        "position",
+    )
     is_gated = True
 
     def __init__(self, key: Key | None, position: int = 0) -> None:
@@ -147,6 +156,8 @@ class GatedReceipt(HeldMessage):
         self.position = position
         #: Whether its outcome is a retry. The other two are `rates.dropped_keys` and `pause_of` of the outcome.
         self.is_retried, self.dropped_keys, self.pause = False, list[str](), 0
+        #: Its outcome is a retry or a death.
+        self.has_failed = False
         #: See `rates.uses_no_start`.
         self.is_unstarted = False
         #: Its outcome is a fan-out that covers its children.

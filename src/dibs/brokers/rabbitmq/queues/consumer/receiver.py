@@ -25,7 +25,7 @@ from dibs.brokers.rabbitmq.amqp.lease import keep_lease, stop_delay
 from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.amqp.login import heartbeat
 from dibs.brokers.rabbitmq.ledger.control import ControlState
-from dibs.brokers.rabbitmq.ledger.entries import Entry, ReleaseSeen
+from dibs.brokers.rabbitmq.ledger.entries import Entry, ReleaseSeen, ended
 from dibs.brokers.rabbitmq.ledger.long_runs import LongRuns
 from dibs.brokers.rabbitmq.ledger.presence import Presence
 from dibs.brokers.rabbitmq.ledger.streams import Streams
@@ -44,6 +44,7 @@ from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.url import Address
+from dibs.outcome import RetryIn
 
 #: Seconds that a stopping consumer waits for its subscriptions to end. An unavailable queue does not answer.
 _STOP_TIMEOUT = 2.0
@@ -97,6 +98,8 @@ class Receiver:
         self._is_stopped = False
         self._early = EarlyArrivals()
         self._pickup_timer: asyncio.TimerHandle | None = None
+        #: The monotonic time by which the jobs that it has delayed for their lost runs are ready again.
+        self.awaited_until = 0.0
         self.has_ledger = streams is not None
         self.worker = f"{socket.gethostname()}:{os.getpid()}"
         self.control = None if streams is None else ControlState(streams, self._apply_control)
@@ -278,8 +281,7 @@ class Receiver:
                 hold.is_again = True
                 message, returns = add_earlier(hold, message, self.settlement.returns.arrive(hold, returns))
                 if received.is_again and may_still_run(hold, message):
-                    copy = delayed_copy(hold, message, stop_delay(heartbeat(self.address)))
-                    self.settlement.settle((), [(hold, Replacement(copy))])
+                    self._await_stop(hold, message)
                     continue
             if message.headers and read_keys(message.headers) is not None:  # an older version replayed or moved it
                 self.settlement.settle((), [(hold, Replacement(message))])
@@ -295,6 +297,15 @@ class Receiver:
             self.mailbox.put(arrived)
             if self._pickup_timer is None:
                 self._pickup_timer = asyncio.get_running_loop().call_later(PICKUP_TIMEOUT, self._check_pickup)
+
+    def _await_stop(self, hold: HeldMessage, message: Message) -> None:
+        """Delay a job until its lost run must have ended. The ledger tells operators and schedules where it is."""
+        delay = stop_delay(heartbeat(self.address))
+        copy = delayed_copy(hold, message, delay)
+        if self.has_ledger:
+            hold.entry = ended(message, RetryIn(delay, copy), self.worker, now_ms())
+        self.awaited_until = time.monotonic() + delay + 1
+        self.settlement.settle((), [(hold, Replacement(copy))])
 
     def on_closed(self, session: ChannelSession, reason: Exception) -> bool:
         """Forget the deliveries of a closed channel that the worker has not taken. See `Subscriber.on_closed`."""
