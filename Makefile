@@ -34,8 +34,8 @@ NPM_PACKAGES := amqplib@0.10.9 pg@8.23.1
 NEWEST_POSTGRES := 18
 NEWEST_POSTGRES_PYTEST := DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST)
 # Each runs pytest at most once, so that a failure hides no other test, and ARGS can select the failed one.
-NIGHTLY := test-rest test-older test-sweeps test-chaos test-failover test-cluster $(PYTHONS:%=test-%) test-python \
-	test-lowest test-django test-sentry test-postgres test-rabbitmq-4.2 test-rabbitmq-newest \
+NIGHTLY := test-rest test-older test-sweeps test-chaos test-failover test-cluster test-network $(PYTHONS:%=test-%) \
+	test-python test-lowest test-django test-sentry test-postgres test-rabbitmq-4.2 test-rabbitmq-newest \
 	types-platforms test-macos test-wine test-package
 THOROUGH := thorough-rest thorough-python thorough-postgres thorough-rabbitmq thorough-chaos thorough-sweeps
 WITH_SERVERS := $(BIN)/python -m tests.platforms.servers
@@ -153,6 +153,9 @@ test-failover: programs # Kill the newest PostgreSQL and its workers
 
 test-cluster: programs # Kill the nodes of a RabbitMQ cluster
 	$(PYTEST) --suite cluster $(ARGS)
+
+test-network: programs # Drop packets in a network namespace (needs root)
+	PATH=$$PATH:/usr/sbin unshare --net $(PYTEST) tests/network $(ARGS)
 
 types-platforms: $(VENV)/.installed-dev # Check the types for macOS and Windows with mypy
 	$(call both,$(call types_on,darwin,$(NOT_ON_MACOS)),$(call types_on,win32,$(NOT_ON_WINDOWS)))

@@ -22,7 +22,7 @@ _SERVER_FOLDERS = {"brokers/postgres", "brokers/rabbitmq", "brokers/rabbitmq/gat
 #: These fixtures need root, or a program that `make system` installs.
 _SYSTEM_FIXTURES = {"certificate", "root_user", "start_pgbouncer"}
 #: Each of these folders has a target that provides its setup.
-_SEPARATE_FOLDERS = {"django/newest", "package", "platforms", "types"}
+_SEPARATE_FOLDERS = {"django/newest", "network", "package", "platforms", "types"}
 #: Each of these marks is a suite with a target of its own. The first one wins.
 _SUITE_MARKS = ("thorough", "cluster", "failover", "chaos", "sweep")
 _SHORT_SUITES = {"quick", "servers"}

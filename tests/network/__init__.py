@@ -1,0 +1,1 @@
+"""Real packet loss, in a network namespace of its own. `make test-network` runs these tests."""

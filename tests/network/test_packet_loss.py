@@ -1,0 +1,127 @@
+"""Cuts, a failover and vanishing clients, with the timeouts that dibs has by default."""
+
+import re
+import subprocess
+import sys
+import time
+
+import pytest
+
+from tests.network.conftest import FAR, NEAR, PATIENCE, cut, dropping, nft
+from tests.support.pgbouncer import PgBouncer
+from tests.support.timed_calls import begin
+from tests.support.waiting import until
+from tests.support.workers import ROOT
+
+on_both = pytest.mark.parametrize("url", ["postgres", "rabbitmq"], indirect=True)
+
+FIRST = ("plain 1", "ordered 1", "alone 1")
+LATER = tuple(f"{kind} {number}" for kind in ("plain", "ordered", "alone") for number in (2, 3))
+BATCH = """
+import sys
+from tests.network.tasks import make_app
+app = make_app(sys.argv[1])
+for first in (0, 2000):
+    app.enqueue_many(app.tasks["unique"].using(delay=3600).prepare(f"batch {first + each}") for each in range(2000))
+    print(flush=True)
+    input()
+"""
+
+
+def far(url):
+    return url.replace(NEAR, FAR)
+
+
+def start_far_runs(shop, url):
+    """Return an app by the near path, and a far worker that runs the jobs of `FIRST`. Those of `LATER` follow."""
+    app, worker = shop.open(url), shop.start_worker(far(url))
+    shop.enqueue(app, *FIRST, waits=True)
+    shop.await_events("start", *FIRST)
+    shop.start_worker(url)
+    return app, worker
+
+
+@on_both
+def test_a_short_cut_repeats_no_job(shop, url):
+    app, _ = start_far_runs(shop, url)
+    far_app = shop.open(far(url))
+    shop.enqueue(far_app, "plain 4")
+
+    with cut():
+        shop.enqueue(app, *LATER)
+        sending = begin(shop.enqueue, far_app, "plain 5")
+        time.sleep(12)
+    sending.result(PATIENCE)
+    shop.tell("go")
+
+    shop.await_events("end", *FIRST, *LATER, "plain 5")
+    assert shop.faults() == []
+
+
+@on_both
+def test_a_long_cut_moves_the_jobs_and_breaks_no_order_and_no_limit(shop, url):
+    app, lost = start_far_runs(shop, url)
+    executors = lost.executors
+
+    with cut():
+        shop.enqueue(app, *LATER)
+        shop.await_events("start", *FIRST, *FIRST)
+        shop.tell(f"fail-{executors[0]}")
+        shop.await_events("stop", *FIRST)
+        shop.tell("go")
+        shop.await_events("end", *FIRST, *LATER)
+    until(lambda: "outcomes dropped" in lost.log, within=PATIENCE)
+    shop.enqueue(app, "ordered 4")
+
+    shop.await_events("end", "ordered 4")
+    assert shop.faults(may_repeat=executors) == []
+    assert [queue.name for queue in app.control.queues() if queue.dead] == []
+
+
+def test_after_a_silent_failover_the_enqueue_succeeds_and_the_worker_continues(shop, postgres):
+    with postgres.standby() as standby:
+        url = postgres.url("shop", port=f"{postgres.port},{NEAR}:{standby.port}")
+        app, worker = shop.open(url), shop.start_worker(url)
+        app.tasks["plain"].enqueue("plain 1").result(PATIENCE)
+        postgres.sql("CREATE TABLE barrier ()")  # the standby has that outcome once it has this
+
+        with dropping(f"tcp dport {postgres.port}", f"tcp sport {postgres.port}"):
+            sending = begin(shop.enqueue, app, *LATER)
+            standby.promote()
+            sending.result(PATIENCE)
+            shop.await_events("end", *LATER)
+
+    assert shop.faults() == []
+    assert "its host has acknowledged no packet" in worker.log
+
+
+@pytest.fixture(params=["direct", "pooled"])
+def route(request, postgres):
+    if request.param == "direct":
+        yield postgres.url("shop")
+        return
+    with PgBouncer(postgres.port, listen_addr=f"{NEAR},{FAR}") as pooler:
+        yield postgres.url("shop", port=pooler.port)
+
+
+def test_a_producer_that_vanishes_while_it_sends_stops_no_job_and_keeps_no_lock(shop, postgres, route):
+    stuck = "SELECT 1 FROM pg_stat_activity WHERE state = 'active' AND wait_event = 'ClientRead' AND pid IN "
+    stuck += "(SELECT pid FROM pg_locks WHERE locktype = 'advisory' GROUP BY pid HAVING count(*) > 200)"
+    app, _ = shop.open(route), shop.start_worker(route)
+    nft(f"add rule inet dibs arrivals ip daddr {FAR} counter")
+    command, pipe = [sys.executable, "-c", BATCH, far(route)], subprocess.PIPE
+    with subprocess.Popen(command, cwd=ROOT, stdin=pipe, stdout=pipe, bufsize=0) as producer:
+        producer.stdout.readline()
+        size = int(re.search(r"bytes (\d+)", nft("list chain inet dibs arrivals"))[1])
+        with dropping(f"ip daddr {FAR} quota over {size - 60_000} bytes"):
+            producer.stdin.write(b"\n")
+            until(lambda: postgres.sql(stuck + " AND query_start < now() - interval '1 s'"))
+            producer.kill()
+
+            shop.enqueue(app, "plain 1")
+            shop.await_events("end", "plain 1")
+            until(lambda: not postgres.sql(stuck))
+            shop.enqueue(app, "unique 1")
+            shop.await_events("end", "unique 1")
+
+    assert shop.faults() == []
