@@ -53,7 +53,7 @@ class Watch(Protocol):
 
     #: Whether a save has raised `JobInterrupted`. The job is then requeued, however the run ends.
     is_interrupted_at_save: bool
-    #: The last answer of `is_lost` was True. The task may have ended early, in the belief that this does not count.
+    #: See `Scheme.is_lost_early`. The task may have ended early, in the belief that this does not count.
     may_have_given_up: bool
 
     @property
@@ -227,8 +227,8 @@ class CurrentJob(msgspec.Struct, frozen=True):
         """Whether the worker has lost touch with the broker, so that another worker may run the job.
 
         It is also set during an outage, in which no job moves. If the job stays with this worker, it becomes False
-        again. A task may give up: if it last read True, its job runs again without using an attempt, whatever the
-        run returns or raises. `on_lost="stop"` does that without a check. Always False on SQLite.
+        again, and the run's outcome can count. So do not return early, which could record half a job as done. Raise
+        `Snooze(0)`, or give the task `on_lost="stop"`. Always False on SQLite.
         """
         return self._watch.is_lost()
 

@@ -43,6 +43,7 @@ def time_left():
         (BrokerUnavailable("away"), BrokerUnavailable),
         (BrokerBusy("locked"), BrokerBusy),
         (HandoverUncertain("no answer", ids=["1"]), BrokerUnavailable),
+        (HandoverUncertain("no answer", ids=["1"]), BrokerBusy),
     ],
 )
 def test_a_call_gets_what_the_calls_before_it_have_left(clock, error, expected):
@@ -120,7 +121,7 @@ def test_calls_whose_time_is_over_do_not_ask_the_broker(clock, monkeypatch, call
 
     monkeypatch.setattr("dibs.client.connection.LazyBroker._connect", connect)
 
-    assert [type(error) for error in asyncio.run(main())] == [BrokerUnavailable] * 5
+    assert [isinstance(error, BrokerUnavailable) for error in asyncio.run(main())] == [True] * 5
     assert asked == [True]
 
 

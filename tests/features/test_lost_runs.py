@@ -59,7 +59,9 @@ def test_an_outage_stops_the_runs_and_their_jobs_run_again_without_an_attempt(ap
     assert [job.result(TIMEOUT) for job in jobs] == [1, 1]
 
 
-def test_a_run_that_gives_up_because_it_is_lost_is_not_recorded_as_done(app, proxy, start_worker, tmp_path):
+def test_a_run_that_gives_up_in_an_outage_counts_only_where_it_did_in_0_6(
+    shared_world, app, proxy, start_worker, tmp_path
+):
     calls = {"returns": "watchful", "async": "awatchful", "raises": "watchful", "waits": "watchful", "once": "once"}
     *jobs, once = [app.tasks[name].enqueue(key) for key, name in calls.items()]
     start_worker(is_distant=True)
@@ -70,6 +72,9 @@ def test_a_run_that_gives_up_because_it_is_lost_is_not_recorded_as_done(app, pro
     until(lambda: len(events(tmp_path / "events", "lost")) == 5)
     proxy.accept()
 
+    if shared_world.name == "rabbitmq":
+        assert [job.result(TIMEOUT) for job in (*jobs[:2], jobs[3])] == ["first run"] * 3
+        return
     assert [job.result(TIMEOUT) for job in jobs] == [1, 1, 1, "first run"]
     with pytest.raises(JobFailed, match="does not repeat it"):
         once.result(TIMEOUT)

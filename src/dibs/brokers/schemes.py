@@ -74,6 +74,8 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
     #: The jobs are in a database that the application can open too. Its transactions can then contain an enqueue,
     #: and reading a job's history costs one query.
     is_database: bool = False
+    #: `is_lost` is set in short outages, unlike in 0.6.0. So a run that has last read it as True runs again.
+    is_lost_early: bool = False
     #: The most jobs that an executor should hold. It is lower if the broker cannot bound a batch in bytes.
     most_held: int = 1024
     #: OpenTelemetry's `messaging.system`.
@@ -150,6 +152,7 @@ _POSTGRES = Scheme(
     port=5432,
     is_libpq=True,
     suffix=r"(?s:.*)",
+    is_lost_early=True,
     is_database=True,
 )
 _AMQP_OPTIONS = frozenset({"heartbeat", "index", "ledger", "ledger_age", "ledger_bytes"})

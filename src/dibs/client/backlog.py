@@ -9,20 +9,22 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, HandoverUncertain
+from dibs.errors import BrokerBusy, BrokerUnavailable, HandoverUncertain
 from dibs.process.deadlines import within
 
 T = TypeVar("T")
+
+
+class _Overdue(BrokerBusy, BrokerUnavailable):
+    """The call has not asked the broker, which would have given either error."""
 
 
 class Backlog:
     """What the async calls of one app have learnt about its broker. Thread-safe."""
 
     def __init__(self) -> None:
-        #: When a call last succeeded, in monotonic time.
-        self._answered = 0.0
-        #: When a call last met an outage, and the error for those behind it.
-        self._outage: tuple[float, type[BrokerError]] = 0.0, BrokerUnavailable
+        #: When a call last succeeded, and when one last met an outage, in monotonic time.
+        self._answered = self._failed = 0.0
 
     def from_now(self, call: Callable[[], T], timeout: float) -> Callable[[], T]:
         """Return the call for another thread. In an outage it gets only what is left of `timeout`."""
@@ -33,8 +35,8 @@ class Backlog:
             left = self._left(max(called, self._answered), timeout)
             try:
                 result = within(left, call)
-            except (BrokerBusy, BrokerUnavailable, HandoverUncertain) as error:
-                self._outage = time.monotonic(), BrokerBusy if isinstance(error, BrokerBusy) else BrokerUnavailable
+            except (BrokerBusy, BrokerUnavailable, HandoverUncertain):
+                self._failed = time.monotonic()
                 raise
             self._answered = time.monotonic()
             return result
@@ -42,11 +44,10 @@ class Backlog:
         return run
 
     def _left(self, since: float, timeout: float) -> float | None:
-        failed, kind = self._outage
-        if failed <= since:
+        if self._failed <= since:
             return None
         if (left := since + timeout - time.monotonic()) <= 0:
-            raise kind(
+            raise _Overdue(
                 f"This call has waited for {timeout:g} s behind others that found the broker busy or unreachable: "
                 "nothing was stored. Try again later."
             )

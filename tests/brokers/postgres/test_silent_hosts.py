@@ -8,9 +8,10 @@ import pytest
 
 from dibs import AccessRefused, BrokerUnavailable
 from dibs.brokers import read
-from dibs.brokers.postgres import database, producer
+from dibs.brokers.postgres import database
 from dibs.brokers.postgres.consumer import lease
 from dibs.brokers.postgres.libpq import login
+from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.system import tcp
 from tests.support.limited_jobs import limited
 from tests.support.proxy import Proxy
@@ -141,30 +142,42 @@ def test_a_worker_keeps_its_connection_for_as_long_as_its_lease(postgres_world):
         assert connection.silence == lease.LEASE
 
 
-@pytest.mark.parametrize(
-    "make", [job, lambda queue, **fields: limited(queue=queue, **fields)], ids=["plain", "limited"]
-)
-def test_a_job_that_is_not_kept_is_sent_again_only_after_a_longer_silence(
-    postgres_world, both, first, verdicts, monkeypatch, make
-):
-    monkeypatch.setattr(producer, "_LONG_SILENCE", 0.4)
-    broker = postgres_world.open(both, handover_timeout=LONG)
+@pytest.mark.parametrize("make", [job, lambda queue, **fields: limited(queue=queue, **fields)], ids=["plain", "keys"])
+def test_only_the_commit_of_jobs_that_are_kept_is_soon_repeated(postgres_world, monkeypatch, make):
+    broker, seen, exchange = postgres_world.open(), [], PostgresConnection._exchange
     broker.send([job("a")])
 
-    with first.vanished():
-        broker.send([make("a"), make("a", keep=0)])
+    def record(connection, queued, *, is_committing=False):
+        seen.extend([connection.repeats_commits] if is_committing else [])
+        exchange(connection, queued, is_committing=is_committing)
 
-    assert next(seconds for seconds, is_silent in verdicts if is_silent) == 0.4
+    monkeypatch.setattr(PostgresConnection, "_exchange", record)
+    broker.send([make("a"), make("a", keep=0)])
+    broker.send([make("a")])
+    broker.purge("a")
+
+    assert seen[:3] == [False, True, False]
 
 
-def test_the_longer_silence_holds_for_one_send(postgres_world, both, first, verdicts):
-    broker = postgres_world.open(both, handover_timeout=LONG)
-    broker.send([job("a", keep=0)])
+def test_a_change_that_is_not_repeated_outlasts_the_longer_silence(postgres_world, first, verdicts):
+    with closing(open_database(postgres_world.url_for(port=first.port)).connect()) as connection:
+        connection.execute("SELECT 1")
+        with first.vanished():
+            committing = begin(connection.commit)
+            until(lambda: verdicts)
 
-    with first.vanished():
-        broker.send([job("a")])
+        committing.result(TIMEOUT)
 
-    assert {seconds for seconds, _ in verdicts} == {0.3}
+    assert {seconds for seconds, _ in verdicts} == {lease.LEASE}
+
+
+def test_a_user_who_accepts_a_standby_waits_for_the_first_host(both, monkeypatch):
+    turns, complete = [], login.Login.complete
+    monkeypatch.setattr(login.Login, "complete", lambda each, turn: turns.append(turn) or complete(each, turn))
+
+    open_database(both + "?target_session_attrs=any").connect().close()
+
+    assert turns == [float("inf")]
 
 
 def test_a_slow_statement_is_not_silence(postgres_world, verdicts):

@@ -93,6 +93,20 @@ def test_a_transaction_within_its_allowance_stays(world, pooled):
         assert other.execute(vanished._END).fetchall() == []
 
 
+def test_a_slow_upload_that_has_locked_nothing_stays(world, pooled, monkeypatch):
+    monkeypatch.setattr(vanished, "ALLOWANCE", 0)
+    with holding_keys(world, pooled, "SELECT FROM dibs.dibs_meta"), connect(pooled) as other:
+        assert other.execute(vanished._END).fetchall() == []
+
+
+def test_a_role_that_may_not_mark_works_all_the_same(world, pooled):
+    world.sql("REVOKE EXECUTE ON FUNCTION pg_advisory_xact_lock_shared(integer, integer) FROM PUBLIC")
+
+    world.open(pooled).send([job("a", bytes(2 * vanished.MEGABYTE))])
+
+    assert world.open().queues()[0].ready == 1
+
+
 def test_a_large_statement_has_a_larger_allowance(world, pooled, monkeypatch):
     monkeypatch.setattr(vanished, "ALLOWANCE", 0)
     monkeypatch.setattr(vanished, "_PER_MEGABYTE", 1000)

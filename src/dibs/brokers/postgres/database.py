@@ -48,9 +48,9 @@ _DEFAULTS = {
 _PROBES = 4
 
 _CLOCK = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint"
-_GREETING = """
+_GREETING = f"""
 SELECT pg_backend_pid(), current_setting('server_encoding'), current_setting('synchronous_commit'),
-       current_setting('transaction_read_only') = 'off'
+       current_setting('transaction_read_only') = 'off', {vanished.MAY_MARK}
 """
 # A proxy, like a pooler, tells its clients another process id. But only a proxy starts a session for this very login,
 # with this client's name and encoding. A pooler sets them later, in a session that it has started itself.
@@ -168,7 +168,7 @@ class Database:
             options,
             self._hosts,
             timeout=timeout,
-            turn=math.inf if _has_connect_timeout(given) else _TURN,
+            turn=_TURN if _may_skip_silent_host(given) else math.inf,
             location=self.location,
             setting=self._address.setting,
             begun=begun,
@@ -217,7 +217,7 @@ class Database:
             raise StoreUnusable(f"{self.location} is {self.server}. dibs needs PostgreSQL {OLDEST_SERVER} or newer.")
         greeting = connection.execute(_GREETING)
         self.read_clock(connection)
-        backend, encoding, commit, is_writable = greeting.fetchone()
+        backend, encoding, commit, is_writable, may_mark = greeting.fetchone()
         self._was_writable |= is_writable
         if not is_writable:  # the next login must be able to find the primary
             self._hosts.last = None
@@ -234,7 +234,8 @@ class Database:
         is_pooled = pooler == "on" if pooler else backend != client.backend and _is_pooler(connection, client)
         settings |= {} if is_pooled else probes
         calls = [f"set_config('{name}', {binding.literal(value)}, {{is_local}})" for name, value in settings.items()]
-        calls += [vanished.mark()] if is_pooled else []
+        connection.is_marked = is_pooled and may_mark
+        calls += [vanished.mark()] if connection.is_marked else []
         connection.configure(f"SELECT {', '.join(calls)}", is_pooled=is_pooled)
 
     def _install(self, connection: PostgresConnection) -> None:
@@ -307,6 +308,12 @@ def _complete(given: Mapping[str, str], timeout: float, silence: float) -> dict[
 
 def _has_connect_timeout(given: Mapping[str, str]) -> bool:
     return "connect_timeout" in given or "PGCONNECT_TIMEOUT" in os.environ
+
+
+def _may_skip_silent_host(given: Mapping[str, str]) -> bool:
+    """A user who accepts a standby may still need the first host."""
+    wanted = given.get("target_session_attrs", os.environ.get("PGTARGETSESSIONATTRS", "read-write"))
+    return not _has_connect_timeout(given) and wanted in {"read-write", "primary"}
 
 
 def _watches_silence(given: Mapping[str, str]) -> bool:

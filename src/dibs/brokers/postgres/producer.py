@@ -43,8 +43,6 @@ _MANY_MEMBERS = 15_000
 _LOCK_TIMEOUT, _REPEATED_LOCK_TIMEOUT = 1.0, 0.05
 #: A job that is kept for fewer seconds may be done and deleted when a repetition arrives, and would run twice.
 _BRIEFLY = 60.0
-#: So its send outlasts a cut of this many seconds, as a worker does.
-_LONG_SILENCE = 15.0
 #: Parsing and planning it would take a tenth of the time of an enqueue.
 FREQUENT = (fast_path.ONE,)
 # The default method, pglz, would take most of the time of a large job. Readers get the same bytes either way.
@@ -183,6 +181,7 @@ class Producer:
     def _send_all(self, connection: PostgresConnection, waiting: deque[_Call]) -> None:
         """Give each waiting call its answer. A taken id refuses only its own call."""
         sent = []
+        connection.repeats_commits = True
         known = self._queues.setdefault(connection.installation, set())
         if len(known) > REMEMBERED_QUEUES:
             known.clear()
@@ -220,7 +219,7 @@ class Producer:
             connection.timeout += timeouts.seconds_for(len(jobs.members))
         if jobs.size > _COMPRESSED_BYTES:
             connection.execute(_PREFER_LZ4)
-        _protect_brief_jobs(connection, jobs)
+        connection.repeats_commits = connection.repeats_commits and _is_repeatable(jobs)
         statement, arguments = encoded
         return connection.execute(
             statement, (*arguments, self._commit_timeout, timeouts.to_setting(call.lock_timeout))
@@ -230,7 +229,7 @@ class Producer:
         jobs = call.jobs
         with self._shared.lend(timeout, is_separate=is_separate) as session:
             call.skew = self._database.clock.skew
-            _protect_brief_jobs(session.connection, jobs)
+            session.connection.repeats_commits = _is_repeatable(jobs)
             try:
                 with transaction(session, is_enqueue=True) as changing:
                     if not is_separate:
@@ -272,8 +271,5 @@ class Producer:
         ) from error
 
 
-def _protect_brief_jobs(connection: PostgresConnection, jobs: NewJobs) -> None:
-    for message in jobs.messages:
-        if message.keep < _BRIEFLY:
-            connection.silence = max(connection.silence, _LONG_SILENCE)
-            return
+def _is_repeatable(jobs: NewJobs) -> bool:
+    return all(message.keep >= _BRIEFLY for message in jobs.messages)

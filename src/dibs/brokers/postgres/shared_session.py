@@ -101,7 +101,7 @@ class _Lender:
         self._frequent = frequent
         self._database = database
         self._session: PostgresSession | None = None
-        self._tried = self._silence = self._next_search = 0.0
+        self._tried = self._next_search = 0.0
         self._has_warned = False
 
     def acquire(self, timeout: float) -> PostgresSession:
@@ -162,8 +162,8 @@ class _Lender:
                 connection.flush()
                 connection.prepare(self._frequent)
             session = self._session = PostgresSession(self._database, connection)
-            self._tried, self._silence, self._has_warned = time.monotonic(), connection.silence, False
-        session.connection.timeout, session.connection.silence = self._database.patience(timeout), self._silence
+            self._tried, self._has_warned = time.monotonic(), False
+        session.connection.timeout, session.connection.repeats_commits = self._database.patience(timeout), False
         return session
 
     def _is_usable(self, session: PostgresSession) -> bool:

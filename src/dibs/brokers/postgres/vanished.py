@@ -27,13 +27,18 @@ ALLOWANCE, _PER_MEGABYTE = 15, 10
 MEGABYTE = 1_000_000
 #: The first key of the mark, which is a shared advisory lock. Its second key is the allowance.
 _MARK = 1684628084
+#: Whether the role may set it.
+MAY_MARK = "has_function_privilege('pg_catalog.pg_advisory_xact_lock_shared(integer, integer)', 'EXECUTE')"
 
+# A transaction that has locked nothing harms nobody, and may be a slow upload.
 _END = f"""
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity AS stuck
 WHERE CASE WHEN state = 'active' AND wait_event = 'ClientRead' AND datname = current_database()
     AND pg_has_role(usesysid, 'USAGE') THEN clock_timestamp() - query_start > interval '1 s' * (
         SELECT max(CAST(objid AS bigint)) FROM pg_locks
-        WHERE pid = stuck.pid AND locktype = 'advisory' AND classid = {_MARK} AND objsubid = 2) END
+        WHERE pid = stuck.pid AND locktype = 'advisory' AND classid = {_MARK} AND objsubid = 2)
+    AND (backend_xid NOTNULL OR EXISTS (
+        SELECT FROM pg_locks WHERE pid = stuck.pid AND locktype = 'advisory' AND classid <> {_MARK})) END
 """
 # Each reading of pg_stat_activity costs as much as there are connections, so a fleet leaves it to its newest two.
 _IF_NEWEST = " AND NOT EXISTS (SELECT FROM dibs_workers WHERE id > ? ORDER BY id OFFSET 1)"

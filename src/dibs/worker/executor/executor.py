@@ -166,7 +166,8 @@ class Executor:
         address = state_of(app).connection.locate()
         if address.login is not None:
             serve_logins(self.link, address.login)
-        self.link.largest_batch = scheme_of(absolute_url(app)).most_held // 3
+        scheme = scheme_of(absolute_url(app))
+        self.link.largest_batch, self.link.is_lost_early = scheme.most_held // 3, scheme.is_lost_early
         self.link.on_reconcile = functools.partial(self._on_reconcile, copy_context())
         self.link.send(
             Ready(

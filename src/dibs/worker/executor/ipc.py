@@ -111,6 +111,8 @@ class SupervisorLink:
         self._has_jobs = False
         #: The numbers of the runs whose jobs the broker has taken back.
         self.lost: frozenset[int] = frozenset()
+        #: See `Scheme.is_lost_early`.
+        self.is_lost_early = False
         #: The numbers of the runs that must be cancelled.
         self.cancelled: frozenset[int] = frozenset()
         #: See `CancelRuns.stopped`.

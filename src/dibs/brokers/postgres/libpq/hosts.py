@@ -36,7 +36,7 @@ class Hosts:
         #: The server that has taken the last login. It comes first.
         self.last: Server | None = None
         #: The lookups that no call has read. Without them, a slow name server would fail every short call.
-        self._lookups = PerProcess[dict[Server, _Lookup]](dict)
+        self._lookups = PerProcess[dict[object, _Lookup]](dict)
 
     def list_attempts(self, options: Mapping[str, str], timeout: float) -> dict[Server, ConnDict]:
         """Return libpq's parameters for each address.

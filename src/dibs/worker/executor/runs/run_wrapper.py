@@ -121,7 +121,8 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
         """Return whether the broker has taken the job back."""
         with self._masked():
             self._link.poll()
-        self.may_have_given_up = is_lost = self._number in self._link.lost
+        is_lost = self._number in self._link.lost
+        self.may_have_given_up = is_lost and self._link.is_lost_early
         return is_lost
 
     def save(self, header: Callable[[], str] | None) -> bool:
