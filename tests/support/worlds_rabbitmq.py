@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 import re
 import secrets
+import threading
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pika
 import pika.exceptions
@@ -18,6 +22,7 @@ from dibs.brokers.contract import Broker, Consumer
 from dibs.brokers.rabbitmq.broker import RabbitBroker
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
+from dibs.brokers.rabbitmq.queues.consumer import subscription
 from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.topology import DELAY_STEP, Names
 from tests.support.rabbit_node import Node
@@ -145,3 +150,20 @@ def break_channel(consumer: Consumer) -> None:
                 session.channel.raw.basic_ack(10**6)
 
     receiver.link.post(acknowledge_what_is_not_there)
+
+
+@contextlib.contextmanager
+def retries_suspended():
+    """Keep consumers that lose their channel from opening a new one until the block ends."""
+    is_over = threading.Event()
+
+    async def sleep(seconds):
+        await asyncio.sleep(seconds)
+        while not is_over.is_set():
+            await asyncio.sleep(0.01)
+
+    with mock.patch.object(subscription, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep})):
+        try:
+            yield
+        finally:
+            is_over.set()

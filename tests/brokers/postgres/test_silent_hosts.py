@@ -154,7 +154,7 @@ def test_only_the_commit_of_jobs_that_are_kept_is_soon_repeated(postgres_world, 
     monkeypatch.setattr(PostgresConnection, "_exchange", record)
     broker.send([make("a"), make("a", keep=0)])
     broker.send([make("a")])
-    broker.purge("a")
+    broker.purge("a", state="all")
 
     assert seen[:3] == [False, True, False]
 

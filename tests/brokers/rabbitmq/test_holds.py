@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import select
-import threading
 from collections.abc import Callable, Iterator
-from types import SimpleNamespace
-from unittest import mock
 
 import msgspec
 import pika
@@ -28,7 +24,7 @@ from dibs.worker.supervisor.crashes import postpone
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node
 from tests.support.waiting import TIMEOUT, is_idle_while_full, job, receive, receive_nothing, until
-from tests.support.worlds_rabbitmq import RabbitWorld, break_channel
+from tests.support.worlds_rabbitmq import RabbitWorld, break_channel, retries_suspended
 
 
 @pytest.fixture
@@ -55,23 +51,6 @@ def by_server(consumer: Consumer, node: Node) -> None:
     Not by a kill: of a queue that was made a moment before, RabbitMQ 3.10.8 elects no leader any more after that.
     """
     node.eval("ok = rabbit:stop().")
-
-
-@contextlib.contextmanager
-def retries_suspended():
-    """Keep consumers that lose their channel from opening a new one until the block ends."""
-    is_over = threading.Event()
-
-    async def sleep(seconds):
-        await asyncio.sleep(seconds)
-        while not is_over.is_set():
-            await asyncio.sleep(0.01)
-
-    with mock.patch.object(subscription, "asyncio", SimpleNamespace(**{**vars(asyncio), "sleep": sleep})):
-        try:
-            yield
-        finally:
-            is_over.set()
 
 
 #: How a consumer can lose what it holds.

@@ -17,11 +17,10 @@ from dibs.model.headers import ON_LOST
 from dibs.model.keys import Keys, with_keys
 from dibs.model.message import now_ms
 from dibs.outcome import Dead, Done, Released, RetryIn
-from tests.brokers.rabbitmq.test_holds import retries_suspended
 from tests.conformance.asking import a_run
 from tests.support.proxy import Proxy
 from tests.support.waiting import job, receive, receive_nothing, until
-from tests.support.worlds_rabbitmq import RabbitWorld, break_channel
+from tests.support.worlds_rabbitmq import RabbitWorld, break_channel, retries_suspended
 
 STOP = {ON_LOST: "stop"}
 

@@ -8,12 +8,8 @@ transaction has no mark.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from dibs.brokers.tables.connection import Connection
 from dibs.errors import AccessRefused
-
-if TYPE_CHECKING:
-    from dibs.brokers.postgres.libpq.connection import PostgresConnection
 
 #: The server gives up a silent client after 20 seconds, so later than a worker's lease ends.
 PROBES = {
@@ -49,7 +45,7 @@ def mark(size: int = 0) -> str:
     return f"pg_advisory_xact_lock_shared({_MARK}, {ALLOWANCE + size // MEGABYTE * _PER_MEGABYTE})"
 
 
-def end_stuck(connection: PostgresConnection, worker: int | None = None) -> bool:
+def end_stuck(connection: Connection, worker: int | None = None) -> bool:
     """End the marked transactions that are stuck. False: the role may not. Call this outside a transaction."""
     try:
         if worker is None:
