@@ -108,7 +108,9 @@ def test_an_enqueue_that_is_never_answered_holds_up_no_other(
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a")])
     publisher = broker._producer()
-    until(lambda: publisher.journal._publisher and not publisher.journal._bytes)  # its channel stays unpatched
+    until(
+        lambda: publisher.ledger_writer._publisher and not publisher.ledger_writer._bytes
+    )  # its channel stays unpatched
     before = publisher._publisher
     with monkeypatch.context() as patch:
         patch.setattr(Publisher, "_on_confirm", lambda *_: None)  # as where a queue has no leader
@@ -131,7 +133,9 @@ def test_an_outcome_that_is_never_answered_holds_up_no_other_for_long(
     assert isinstance(broker, RabbitBroker)
     broker.send([job("a")])
     publisher = broker._producer()
-    until(lambda: publisher.journal._publisher and not publisher.journal._bytes)  # its channel stays unpatched
+    until(
+        lambda: publisher.ledger_writer._publisher and not publisher.ledger_writer._bytes
+    )  # its channel stays unpatched
     before, on_confirm = publisher._publisher, Publisher._on_confirm
 
     def miss_the_first(publisher: Publisher, confirm: Confirm) -> None:

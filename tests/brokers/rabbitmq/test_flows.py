@@ -11,7 +11,7 @@ from dibs import Dead, Dibs, Done, Limit, MessageTooLarge
 from dibs.brokers.contract import are_drained
 from dibs.brokers.flows import records
 from dibs.brokers.rabbitmq.gate.consumer import consumer as gated
-from dibs.brokers.rabbitmq.ledger import journal
+from dibs.brokers.rabbitmq.ledger import writer
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import batch_of
 from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
@@ -134,7 +134,7 @@ def test_a_fan_out_above_the_servers_limit_is_a_dead_letter(mill):
 
 
 def test_the_ledger_gets_all_members_of_a_flow_that_exceeds_its_buffer(mill, monkeypatch):
-    monkeypatch.setattr(journal, "MOST_BYTES", 1000)
+    monkeypatch.setattr(writer, "MOST_BYTES", 1000)
     members = [mill.number.prepare(value) for value in range(250)]
 
     job = mill.total.enqueue([member.output for member in members])

@@ -63,7 +63,7 @@ def ids(broker: Broker) -> set[str]:
 def wait_for_confirms(broker: Broker) -> None:
     """Wait until the ledger has confirmed all that the broker has written."""
     publisher, is_told = broker._producer(), threading.Event()
-    publisher.link.post(publisher.journal.call_when_told, is_told.set)
+    publisher.link.post(publisher.ledger_writer.call_when_told, is_told.set)
     assert is_told.wait(TIMEOUT)
 
 

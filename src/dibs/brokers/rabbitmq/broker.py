@@ -152,7 +152,7 @@ class RabbitBroker:
             self._known |= batch.queues - {GATE, FLOWS} if is_gated else batch.queues
         self._check_sizes(batch, producer)
         if self._has_ledger:
-            batch.records = enqueued_by(messages, producer.journal.withdrawn)
+            batch.records = enqueued_by(messages, producer.ledger_writer.withdrawn)
         producer.publish(batch, limited(self._timeout))
         self._has_sent_gated |= is_gated
 

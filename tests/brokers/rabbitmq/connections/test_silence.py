@@ -35,7 +35,7 @@ def watch_closely(part, seconds=0.5):
 
 @contextmanager
 def silenced(node, part):
-    """Suspend the server's process for the confirm channel of a producer or a journal."""
+    """Suspend the server's process for the confirm channel of a producer or a ledger writer."""
     wanted = f"[{{number, {part._publisher.channel.raw.channel_number}}}, {{confirm, true}}]"
     found = f"[P || P <- rabbit_channel:list_local(), (catch rabbit_channel:info(P, [number, confirm])) == {wanted}]"
     node.eval(f"Found = [_ | _] = {found}, persistent_term:put(silenced, Found), [sys:suspend(P) || P <- Found].")
@@ -84,10 +84,10 @@ def test_a_retry_outlasts_a_silent_channel(broker, rabbit_node):
 
 
 def test_the_ledger_outlasts_a_silent_channel(broker, rabbit_node):
-    journal = broker._producer().journal
-    watch_closely(journal)
+    writer = broker._producer().ledger_writer
+    watch_closely(writer)
 
-    with silenced(rabbit_node, journal):
+    with silenced(rabbit_node, writer):
         broker.send([job("a", id="second")])
 
         until(lambda: status(broker, "second") == "ready")
@@ -121,14 +121,14 @@ def test_an_alarm_is_not_a_silent_channel(broker, rabbit_node):
 
 def test_an_alarm_does_not_make_the_ledger_replace_its_channel(broker, rabbit_node):
     producer = broker._producer()
-    journal = producer.journal
+    writer = producer.ledger_writer
 
     async def keeps_channel(_):
-        publisher = journal._publisher
-        journal._on_silent(publisher)
-        return publisher is not None and journal._publisher is publisher
+        publisher = writer._publisher
+        writer._on_silent(publisher)
+        return publisher is not None and writer._publisher is publisher
 
     with rabbit_node.alarm():
-        send_until(broker, lambda: journal._is_blocked)
+        send_until(broker, lambda: writer._is_blocked)
 
         assert producer.link.run(keeps_channel, TIMEOUT, "testing")

@@ -20,7 +20,7 @@ from dibs.brokers.contract import Broker
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.broker import RabbitBroker
-from dibs.brokers.rabbitmq.ledger import control, entries, journal, streams
+from dibs.brokers.rabbitmq.ledger import control, entries, streams, writer
 from dibs.brokers.rabbitmq.ledger import reader as stream
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import (
@@ -35,8 +35,8 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     Replayed,
     Settled,
 )
-from dibs.brokers.rabbitmq.ledger.journal import Journal
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
+from dibs.brokers.rabbitmq.ledger.writer import LedgerWriter
 from dibs.brokers.rabbitmq.queues.consumer import outcomes
 from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.consumer.held import ChannelSession
@@ -100,9 +100,9 @@ def is_settled(world: RabbitWorld, queue: str = "a") -> bool:
         return bool(channel.queue_declare(world.stored(queue), passive=True).method.message_count == 0)
 
 
-def journal_of(broker: Broker) -> Journal:
+def writer_of(broker: Broker) -> LedgerWriter:
     assert isinstance(broker, RabbitBroker)
-    return broker._producer().journal
+    return broker._producer().ledger_writer
 
 
 class Calls:
@@ -298,7 +298,7 @@ def test_one_job_goes_with_its_record_in_one_write(world: RabbitWorld, monkeypat
     broker = world.open()
     broker.send([job("a")])
     of_kind(world, Enqueued)
-    monkeypatch.setattr(journal, "_COMPANY", 0.0)  # so that the one before was long ago
+    monkeypatch.setattr(writer, "_COMPANY", 0.0)  # so that the one before was long ago
     calls = Calls()
     calls.spy(monkeypatch, AmqpConnection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
 
@@ -313,7 +313,7 @@ def test_jobs_that_are_enqueued_one_by_one_share_a_record_that_is_there_for_who_
     broker = world.open()
     broker.send([job("a")])
     of_kind(world, Enqueued)
-    monkeypatch.setattr(journal, "_COMPANY", 3600.0)
+    monkeypatch.setattr(writer, "_COMPANY", 3600.0)
     messages = [job("a", enqueued=now_ms()) for _ in range(20)]
     calls = Calls()
     calls.spy(monkeypatch, AmqpConnection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
@@ -339,7 +339,7 @@ def test_none_waits_for_company_for_long(world: RabbitWorld) -> None:
 
 
 def test_much_that_is_told_waits_for_no_company(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(journal, "_COMPANY", 3600.0)
+    monkeypatch.setattr(writer, "_COMPANY", 3600.0)
     broker = world.open()
 
     for _ in range(4):
@@ -354,7 +354,7 @@ def test_threads_that_enqueue_together_share_one_wake_up_and_one_write(
     broker = world.open()
     broker.send([job("a")])
     of_kind(world, Enqueued)
-    monkeypatch.setattr(journal, "_COMPANY", 3600.0)
+    monkeypatch.setattr(writer, "_COMPANY", 3600.0)
     assert isinstance(broker, RabbitBroker)
     publisher = broker._producer()
     calls = Calls()
@@ -431,7 +431,7 @@ def test_a_thousand_jobs_take_ten_records_and_no_write_more(
     broker = world.open()
     broker.send([job("a")])
     of_kind(world, Enqueued)
-    monkeypatch.setattr(journal, "_COMPANY", 0.0)  # so that the one before was long ago
+    monkeypatch.setattr(writer, "_COMPANY", 0.0)  # so that the one before was long ago
     calls = Calls()
     calls.spy(monkeypatch, AmqpConnection, "write", lambda _, frames: frames.count(b"\x00\x3c\x00\x28"))
 
@@ -448,9 +448,9 @@ def test_outcomes_that_end_together_take_one_record_and_are_acknowledged_togethe
     consumer, by_id = held(broker, *(job("a") for _ in range(200)))
     wait_for_confirms(broker)
     calls = Calls()
-    calls.spy(monkeypatch, Journal, "write", lambda _, record: len(entries.decode(record.body)))
+    calls.spy(monkeypatch, LedgerWriter, "write", lambda _, record: len(entries.decode(record.body)))
     calls.spy(
-        monkeypatch, journal_of(broker)._publisher, "_on_answer", lambda record, _: len(entries.decode(record.body))
+        monkeypatch, writer_of(broker)._publisher, "_on_answer", lambda record, _: len(entries.decode(record.body))
     )
     calls.spy(monkeypatch, ChannelSession, "acknowledge", lambda _, holds: len(holds))
 
@@ -470,7 +470,7 @@ def test_what_ends_while_a_record_is_underway_goes_with_the_next_one(
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(100)))
     calls = Calls()
-    calls.spy(monkeypatch, Journal, "write", lambda _, record: len(entries.decode(record.body)))
+    calls.spy(monkeypatch, LedgerWriter, "write", lambda _, record: len(entries.decode(record.body)))
     is_released = threading.Event()
     consumer._receiver.link.post(lambda: is_released.wait(10))  # so that all of them meet there
 
@@ -486,7 +486,7 @@ def test_long_results_are_split_over_records(world: RabbitWorld, monkeypatch: py
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(4)))
     calls = Calls()
-    calls.spy(monkeypatch, Journal, "write", lambda _, record: len(record.body))
+    calls.spy(monkeypatch, LedgerWriter, "write", lambda _, record: len(record.body))
 
     consumer.settle([(delivery, Done(b"1" * 200_000)) for delivery in by_id.values()])
     consumer.close()
@@ -565,8 +565,8 @@ def test_what_is_not_confirmed_in_time_is_let_go_of_and_told_once(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(outcomes, "_TIMEOUT", 0.2)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._JOURNAL_TIMEOUT", 0.0)
-    monkeypatch.setattr(Journal, "_answer", lambda *_: None)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._LEDGER_TIMEOUT", 0.0)
+    monkeypatch.setattr(LedgerWriter, "_answer", lambda *_: None)
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(3)))
 
@@ -588,19 +588,19 @@ def test_records_share_a_timer_and_each_has_its_whole_timeout(world, monkeypatch
     )
     consumer, by_id = held(world.open(), job("a"), job("a"))
     confirmed, unconfirmed = by_id.values()
-    link, writer = consumer._receiver.link, consumer._receiver.settlement.outcomes
+    link, batcher = consumer._receiver.link, consumer._receiver.settlement.outcomes
     consumer.settle([(confirmed, Done())])
     until(lambda: confirmed.receipt.entry is None)
-    monkeypatch.setattr(Journal, "write", lambda *_: None)
+    monkeypatch.setattr(LedgerWriter, "write", lambda *_: None)
     consumer.settle([(unconfirmed, Done())])
-    until(lambda: writer._underway)
+    until(lambda: batcher._underway)
 
-    link.post(writer._check_timeout)  # the first record's time is up
+    link.post(batcher._check_timeout)  # the first record's time is up
     until(lambda: delays[-1] < 3600)
 
     assert (len(delays), unconfirmed.receipt.entry is None) == (2, False)
-    writer._sent -= 3600
-    link.post(writer._check_timeout)
+    batcher._sent -= 3600
+    link.post(batcher._check_timeout)
     until(lambda: unconfirmed.receipt.entry is None)
 
 
@@ -613,7 +613,7 @@ def test_a_record_that_a_lost_connection_left_open_is_sent_again(world: RabbitWo
         with proxy.silence("to the client"):
             sending = threading.Thread(target=lambda: broker.send([job("a", b"meanwhile")]), name="sender")
             sending.start()
-            until(lambda: bool(journal_of(broker)._publisher.pending_count))
+            until(lambda: bool(writer_of(broker)._publisher.pending_count))
             proxy.cut()
         sending.join(20)
 
@@ -629,12 +629,12 @@ def test_what_waits_for_company_while_the_connection_is_lost_is_sent_by_the_next
         world._opened.append(broker)  # type: ignore[arg-type]  # it is one
         broker.send([job("a", b"before")])
         of_kind(world, Enqueued)
-        monkeypatch.setattr(journal, "_COMPANY", 3600.0)
+        monkeypatch.setattr(writer, "_COMPANY", 3600.0)
         broker.send([job("a", b"told later")])
 
-        lost = journal_of(broker)._connection
+        lost = writer_of(broker)._connection
         proxy.cut()
-        until(lambda: journal_of(broker)._connection is not lost)
+        until(lambda: writer_of(broker)._connection is not lost)
         broker.send([job("a", b"behind")])
         broker.close()
 
@@ -650,7 +650,7 @@ def test_what_is_lost_before_its_record_is_confirmed_is_recorded_once_and_settle
     message = job("a")
     consumer, by_id = held(broker, message)
     wait_for_confirms(broker)
-    made = journal_of(broker)
+    made = writer_of(broker)
     monkeypatch.setattr(made._publisher, "_on_answer", lambda *given: heard.append(lambda: made._answer(*given)))
     consumer.settle([(by_id[message.id], Done(b"1"))])
     until(lambda: bool(heard))
@@ -680,13 +680,13 @@ def test_records_are_kept_within_bounds_and_what_is_missing_is_counted(
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(20)))
     of_kind(world, Enqueued, 20)
-    monkeypatch.setattr(journal, "MOST_BYTES", 10_000)
+    monkeypatch.setattr(writer, "MOST_BYTES", 10_000)
 
     with rabbit_node.alarm():
         for delivery in by_id.values():
             consumer.settle([(delivery, Done(b"1" * 1000))])
             until(lambda: delivery.receipt.entry is None)  # noqa: B023 -- it is awaited in this very turn
-        assert journal_of(broker)._bytes <= 10_000
+        assert writer_of(broker)._bytes <= 10_000
         consumer.close()
         assert is_settled(world)
 
@@ -703,9 +703,9 @@ def test_records_that_were_sent_and_never_confirmed_are_kept_within_bounds_too(
     world: RabbitWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(outcomes, "_TIMEOUT", 0.05)
-    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._JOURNAL_TIMEOUT", 0.0)
-    monkeypatch.setattr(journal, "MOST_BYTES", 5000)
-    monkeypatch.setattr(Journal, "_answer", lambda *_: None)
+    monkeypatch.setattr("dibs.brokers.rabbitmq.queues.producer._LEDGER_TIMEOUT", 0.0)
+    monkeypatch.setattr(writer, "MOST_BYTES", 5000)
+    monkeypatch.setattr(LedgerWriter, "_answer", lambda *_: None)
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(10)))
 
@@ -714,8 +714,8 @@ def test_records_that_were_sent_and_never_confirmed_are_kept_within_bounds_too(
         until(lambda: delivery.receipt.entry is None)  # noqa: B023 -- it is awaited in this very turn
     consumer.close()
 
-    assert journal_of(broker)._bytes <= 5000
-    assert journal_of(broker)._lost
+    assert writer_of(broker)._bytes <= 5000
+    assert writer_of(broker)._lost
     assert is_settled(world)
 
 
@@ -739,7 +739,7 @@ def test_a_program_that_ends_at_once_is_in_the_ledger(world: RabbitWorld) -> Non
         "from dibs.brokers import connect\n"
         "from dibs.brokers.rabbitmq.queues import producer as publisher\n"
         "from dibs.model.message import Message\n"
-        "publisher._JOURNAL_TIMEOUT = 50\n"
+        "publisher._LEDGER_TIMEOUT = 50\n"
         "broker = connect(sys.argv[1], namespace=sys.argv[2])\n"
         "broker.send([Message(body=b'{}', queue='a', id='the-one')])\n"
     )
@@ -1113,7 +1113,7 @@ def test_outcomes_that_follow_each_other_share_records_and_what_the_server_waits
     broker = world.open()
     consumer, by_id = held(broker, *(job("a") for _ in range(100)))
     calls = Calls()
-    calls.spy(monkeypatch, Journal, "write", lambda _, record: len(entries.decode(record.body)))
+    calls.spy(monkeypatch, LedgerWriter, "write", lambda _, record: len(entries.decode(record.body)))
     deliveries = list(by_id.values())
 
     consumer.settle([(deliveries[0], Done())])  # the first one goes at once

@@ -24,7 +24,7 @@ def test_records_are_stored_when_the_permission_is_back(rabbit_node, caplog):
         until(lambda: reader.ledger.job(sent.id))
         allow("^(?!.*dibs.(ledger|roll)).*")
         producer = broker._producer()
-        producer.link.post(producer.journal._close_channel)  # the server remembers a channel's permissions
+        producer.link.post(producer.ledger_writer._close_channel)  # the server remembers a channel's permissions
         consumer = broker.consume(["a"], limit=1)
         consumer.show(snapshot("host:1"))
         consumer.settle([(delivery, Done(b"1")) for delivery in receive(consumer, 1)])

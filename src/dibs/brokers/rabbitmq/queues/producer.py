@@ -26,9 +26,9 @@ from dibs.brokers.rabbitmq.amqp.publisher import ConfirmWatchdog, Publisher, Pub
 from dibs.brokers.rabbitmq.amqp.storage_check import try_publish, try_size
 from dibs.brokers.rabbitmq.ledger import control, entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry
-from dibs.brokers.rabbitmq.ledger.journal import Journal, JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification, Notifier
 from dibs.brokers.rabbitmq.ledger.streams import Streams
+from dibs.brokers.rabbitmq.ledger.writer import LedgerRecord, LedgerWriter
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch
 from dibs.brokers.rabbitmq.queues.topology import Topology, splits_levels
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, DibsError, MessageTooLarge
@@ -53,7 +53,7 @@ _LAST_ANSWERS_IN_SILENCE = 1.0
 #: Seconds to wait for the I/O thread to recall a batch that timed out.
 _RECALL_TIMEOUT = 1.0
 #: Seconds to wait for pending ledger records before closing or reading the ledger.
-_JOURNAL_TIMEOUT = 2.0
+_LEDGER_TIMEOUT = 2.0
 _DELETED = (
     "A queue or one of its delay queues is missing and is declared again. If it was deleted, its jobs are lost. "
     "Check that no policy sets `expires` for it. queue=%s"
@@ -67,7 +67,7 @@ class RabbitProducer:
         self.topology = topology
         self._streams = streams
         self._answers = Notifier(topology.names.reply)
-        self.journal = Journal(streams, self._answers)
+        self.ledger_writer = LedgerWriter(streams, self._answers)
         #: Unfinished batches by nonce.
         self._batches: dict[str, PublishBatch] = {}
         self._ready: deque[tuple[PublishBatch, deque[int]]] = deque()
@@ -138,11 +138,11 @@ class RabbitProducer:
 
     def write_entries(self, written: Sequence[Entry]) -> None:
         """Write entries to the ledger, without waiting."""
-        self.write_record(JournalMessage(entries.encode(written)))
+        self.write_record(LedgerRecord(entries.encode(written)))
 
-    def write_record(self, record: JournalMessage) -> None:
+    def write_record(self, record: LedgerRecord) -> None:
         """Write a record to the ledger, without waiting."""
-        self.link.post(self.journal.write, record)
+        self.link.post(self.ledger_writer.write, record)
 
     def notify(self, answer: Notification) -> None:
         """Send a message to a reply queue, without waiting."""
@@ -180,8 +180,8 @@ class RabbitProducer:
         is_told = threading.Event()
         if self.link.is_alive and self.link.trouble is None and self._alarm is None:
             with contextlib.suppress(DibsError):  # closed before
-                self.link.post(self.journal.call_when_told, is_told.set)
-                self.link.block(is_told.wait, _JOURNAL_TIMEOUT)
+                self.link.post(self.ledger_writer.call_when_told, is_told.set)
+                self.link.block(is_told.wait, _LEDGER_TIMEOUT)
         return is_told.is_set()
 
     def confirm_ledger(self, timeout: float) -> None:
@@ -251,7 +251,7 @@ class RabbitProducer:
         self._abandoned = 0
         connection.watch_alarms(self._block, self._unblock)
         self._answers.on_open(connection)
-        self.journal.on_open(connection)
+        self.ledger_writer.on_open(connection)
         self._background.begin(self._open_channel(connection, 0))
 
     def on_refused(self, error: AccessRefused) -> None:
@@ -325,7 +325,7 @@ class RabbitProducer:
                 if len(envelopes) % _TURN == 0:
                     ready.rotate(-1)  # so that a large batch lets small ones pass
         if envelopes:
-            publisher.publish(envelopes, self.journal.announce(records) if records else b"")
+            publisher.publish(envelopes, self.ledger_writer.announce(records) if records else b"")
             self._watchdog.watch(publisher)
 
     def _answer(self, token: tuple[PublishBatch, int], state: PublishState) -> None:
@@ -343,7 +343,7 @@ class RabbitProducer:
         if batch.is_stored:
             self._finish(batch)
             if batch.flow_records:
-                self.journal.write_all(batch.flow_records)
+                self.ledger_writer.write_all(batch.flow_records)
             return
         if PublishState.RETURNED in batch.states:
             text = f"{self.link.location} has no queue for a message to one of: {', '.join(sorted(batch.queues))}."
@@ -456,7 +456,7 @@ class RabbitProducer:
     def _withdraw(self, batch: PublishBatch) -> None:
         """Retract the ledger entries of jobs that were not stored."""
         if batch.is_told and (ids := batch.certainly_not_stored()):
-            self.journal.withdraw(ids, min(batch.queues))
+            self.ledger_writer.withdraw(ids, min(batch.queues))
 
     def _finish(self, batch: PublishBatch) -> None:
         batch.on_over()  # first, because the caller is waiting
@@ -467,11 +467,11 @@ class RabbitProducer:
             f"{self.link.location} blocks publishing: it is {reason}. Publishing resumes once you free some."
         )
         self._storage_news.set()
-        self.journal.block()
+        self.ledger_writer.block()
 
     def _unblock(self) -> None:
         self._alarm = None
-        self.journal.unblock()
+        self.ledger_writer.unblock()
         self._pump()
 
     def _time_out(self, batch: PublishBatch, recalled: threading.Event) -> None:

@@ -11,12 +11,12 @@ from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
 from dibs.brokers.rabbitmq.amqp.connection import resolve
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Entry, Merged
-from dibs.brokers.rabbitmq.ledger.journal import JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
+from dibs.brokers.rabbitmq.ledger.writer import LedgerRecord
 from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 
 _RECORD_ENTRIES = 500
-#: Seconds after which the leader continues without the confirm. The journal keeps retrying.
+#: Seconds after which the leader continues without the confirm. The ledger writer keeps retrying.
 _TIMEOUT = 5.0
 
 
@@ -51,5 +51,5 @@ class LeaderRecorder:
         notifications = [Notification(queue, entries.encode(found)) for queue, found in awaited.items()]
         confirm: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         body = entries.encode(entry for entry, _ in records)
-        producer.write_record(JournalMessage(body, threadsafe_callback(resolve, confirm, None), notifications))
+        producer.write_record(LedgerRecord(body, threadsafe_callback(resolve, confirm, None), notifications))
         return confirm

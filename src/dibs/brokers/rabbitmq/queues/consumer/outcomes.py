@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dibs.brokers.rabbitmq.amqp.background import threadsafe_callback
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Settled
-from dibs.brokers.rabbitmq.ledger.journal import JournalMessage
 from dibs.brokers.rabbitmq.ledger.notifications import Notification
+from dibs.brokers.rabbitmq.ledger.writer import LedgerRecord
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage
 from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.errors import DibsError
@@ -107,7 +107,7 @@ class OutcomeBatcher:
         if self._watchdog is None:  # always while it is stuck
             self._watch(0.0 if self._is_stuck else _TIMEOUT)
         for holds, body in _split(list(self._underway)):
-            producer.write_record(JournalMessage(body, threadsafe_callback(self._on_over, holds), _answers_of(holds)))
+            producer.write_record(LedgerRecord(body, threadsafe_callback(self._on_over, holds), _answers_of(holds)))
 
     def _on_over(self, holds: Sequence[HeldMessage]) -> None:
         self._is_stuck = False

@@ -1,7 +1,7 @@
 """Writes a process's records to the ledger stream, and retries until they are stored.
 
 A record costs the server as much as a job, so the entries of rapid enqueues are batched for a few milliseconds. The
-journal has its own channel on the producer's connection, so its errors do not affect jobs. It never raises. During an
+writer has its own channel on the producer's connection, so its errors do not affect jobs. It never raises. During an
 alarm, or after the ledger has stopped accepting records, it releases waiting callers and buffers the records. Runs on
 the producer's I/O thread.
 """
@@ -48,7 +48,7 @@ _TRIES = 10
 _REST = Backoff(first=60.0, limit=600.0, jitter=False)
 
 
-class JournalMessage:
+class LedgerRecord:
     """One message to the ledger."""
 
     __slots__ = ("answers", "body", "number", "on_over")
@@ -70,14 +70,14 @@ class JournalMessage:
             on_over()
 
 
-class Journal:
+class LedgerWriter:
     """The records of one process."""
 
     def __init__(self, streams: Streams, answers: Notifier) -> None:
         self._streams = streams
         self._answers = answers
         self._connection: AmqpConnection | None = None
-        self._publisher: Publisher[JournalMessage] | None = None
+        self._publisher: Publisher[LedgerRecord] | None = None
         self._watchdog = ConfirmWatchdog(self._on_silent)
         self._background = BackgroundTasks()
         self._is_opening = False
@@ -102,7 +102,7 @@ class Journal:
         self._announced = -math.inf
         self._timer: asyncio.TimerHandle | None = None
         #: Not sent, or to be sent again.
-        self._waiting: deque[JournalMessage] = deque()
+        self._waiting: deque[LedgerRecord] = deque()
         self._bytes = 0
         #: The size of the largest `write_all` since the buffer was last empty. The buffer is larger by that much.
         self._extra_bytes = 0
@@ -131,21 +131,21 @@ class Journal:
             self._timer = loop.call_later(_COMPANY, self._flush)
         return b""
 
-    def write(self, record: JournalMessage) -> None:
+    def write(self, record: LedgerRecord) -> None:
         """Send a record now."""
         self._flush([record])
 
     def write_all(self, bodies: Sequence[bytes]) -> None:
         """Send the records of a flow now. They arrive at once, and may be more than the buffer holds."""
         self._extra_bytes = max(self._extra_bytes, sum(map(len, bodies)))
-        self._flush(map(JournalMessage, bodies))
+        self._flush(map(LedgerRecord, bodies))
 
     def withdraw(self, ids: Sequence[str], queue: str) -> None:
         """Record that these announced jobs were not stored. `queue` is the queue of any of them."""
         self.withdrawn.update(dict.fromkeys(ids))
         while len(self.withdrawn) > _MOST_WITHDRAWN:
             del self.withdrawn[next(iter(self.withdrawn))]
-        self.write(JournalMessage(entries.encode([Dropped(list(ids), queue, now_ms())])))
+        self.write(LedgerRecord(entries.encode([Dropped(list(ids), queue, now_ms())])))
 
     def block(self) -> None:
         """Buffer records during an alarm, and release their callers."""
@@ -164,18 +164,18 @@ class Journal:
         self._asked.append((next(self._numbers), on_stored))
         self._notify_waiters()
 
-    def _flush(self, records: Iterable[JournalMessage] = ()) -> None:
+    def _flush(self, records: Iterable[LedgerRecord] = ()) -> None:
         """Take on records, and send all that can be sent now."""
         if (frames := self._frames(records)) and self._publisher is not None:
             self._publisher.channel.connection.write(frames)
 
-    def _frames(self, records: Iterable[JournalMessage] = ()) -> bytes:
+    def _frames(self, records: Iterable[LedgerRecord] = ()) -> bytes:
         """Queue the batched entries and these records, and return the frames that can be written now."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         for body in entries.gather(self._held):
-            self._take(JournalMessage(body))
+            self._take(LedgerRecord(body))
         self._held.clear()
         for record in records:
             self._take(record)
@@ -198,18 +198,18 @@ class Journal:
         self._watchdog.watch(self._publisher)
         return frames
 
-    def _fit(self, record: JournalMessage, limit: int) -> list[JournalMessage]:
+    def _fit(self, record: LedgerRecord, limit: int) -> list[LedgerRecord]:
         """Split a record that the server would refuse. Its caller waits for the last part."""
         if len(record.body) <= limit:
             return [record]
-        *parts, last = map(JournalMessage, fit_entries(record.body, limit) or [entries.encode([])])
+        *parts, last = map(LedgerRecord, fit_entries(record.body, limit) or [entries.encode([])])
         self._bytes += sum(len(part.body) for part in (*parts, last)) - len(record.body)
         for part in parts:
             part.number = record.number
         record.body = last.body
         return [*parts, record]
 
-    def _take(self, record: JournalMessage) -> None:
+    def _take(self, record: LedgerRecord) -> None:
         if self._is_missing and not self._has_worked:
             self._pass(record)
             return
@@ -227,7 +227,7 @@ class Journal:
         elif self._is_blocked:
             record.release()
 
-    def _lose(self, record: JournalMessage) -> None:
+    def _lose(self, record: LedgerRecord) -> None:
         if record.number:
             self._bytes -= len(record.body)
         if not self._lost:
@@ -235,7 +235,7 @@ class Journal:
         self._lost += 1
         self._pass(record)
 
-    def _pass(self, record: JournalMessage) -> None:
+    def _pass(self, record: LedgerRecord) -> None:
         """Release a record's caller and send its notifications."""
         record.release()
         answers, record.answers = record.answers, ()
@@ -309,7 +309,7 @@ class Journal:
         self._next_try, self._is_missing = None, self._is_hopeless
         self._flush()
 
-    def _answer(self, record: JournalMessage, state: PublishState) -> None:
+    def _answer(self, record: LedgerRecord, state: PublishState) -> None:
         if state == PublishState.RETURNED:
             self._waiting.append(record)
             self._recover("the exchange is not bound to a stream")
@@ -338,7 +338,7 @@ class Journal:
         else:
             self._open_soon(0.0 if self._declares == 1 else _PAUSE, declares=True)
 
-    def _on_silent(self, publisher: Publisher[JournalMessage]) -> None:
+    def _on_silent(self, publisher: Publisher[LedgerRecord]) -> None:
         """Send the records again on a new channel. Readers ignore duplicates."""
         if publisher is self._publisher and not self._is_blocked:
             self._close_channel()
@@ -349,7 +349,7 @@ class Journal:
             self._background.begin(_close(self._publisher.channel))
         self._take_back()
 
-    def _take_back(self) -> list[JournalMessage]:
+    def _take_back(self) -> list[LedgerRecord]:
         """Stop using the channel, queue its unanswered records again, and return them."""
         publisher, self._publisher = self._publisher, None
         sent = [] if publisher is None else publisher.abandon()
@@ -374,7 +374,7 @@ class Journal:
             case _:
                 self._open_soon(_PAUSE)
 
-    def _unstored(self) -> list[JournalMessage]:
+    def _unstored(self) -> list[LedgerRecord]:
         return [*(() if self._publisher is None else self._publisher.pending()), *self._waiting]
 
     def _notify_waiters(self) -> None:
