@@ -25,8 +25,8 @@ except ImportError:  # the released versions have other names for these internal
         from dibs.metrics.tally import Tally as OutcomeCounters
         from dibs.worker import health, probes
 
-#: `import *` leaves `Secret` out.
-PUBLIC_NAMES = [*dibs.__all__, *["Secret"] * hasattr(dibs, "Secret")]
+#: `import *` leaves out the names that other libraries have too.
+PUBLIC_NAMES = [*dibs.__all__, *(name for name in ("Chunk", "Secret", "Stream") if hasattr(dibs, name))]
 
 
 def interface():

@@ -21,6 +21,7 @@ LAYERS = {
     "dibs.schedules": 0,
     "dibs.functions": 1,
     "dibs.secret": 1,
+    "dibs.stream": 1,
     "dibs.ledger": 1,
     "dibs.brokers.tables": 1,
     "dibs.brokers.sql": 1,

@@ -39,6 +39,7 @@ _MAIN = {
     "current_job": "get the running job inside a task",
     "CurrentJob": "read that job's id and attempt, and report its progress",
     "Checkpoint": "continue a long job where it stopped",
+    "Stream": "write a job's output, which others read while it runs",
     "Retry": "retry a job after a delay that the task chooses",
     "Snooze": "run a job again later, without a failure",
     "Bury": "fail a job without a retry",
@@ -55,6 +56,7 @@ _MAIN = {
 #: The other names, except errors.
 _TOPICS = {
     "Raised in a task": "JobTimeout JobCancelled JobInterrupted",
+    "Streams": "Chunk",
     "Encrypted values": "Secret",
     "Hooks and consumers": "JobCall Header Message",
     "Records of jobs": "Page Progress RunInfo DeadLetter testing.EnqueuedJob",

@@ -75,6 +75,7 @@ from dibs.version import VERSION as _VERSION
 #: The modules of the names that an enqueue does not need. They are imported at first use.
 _LAZY = {
     "AuditRecord": "ledger.audit",
+    "Chunk": "stream",
     "Control": "control",
     "ErrorGroup": "ledger.error_report",
     "ErrorReport": "ledger.error_report",
@@ -88,6 +89,7 @@ _LAZY = {
     "Schedules": "operations.schedules",
     "Secret": "secret",
     "StackFrame": "ledger.stack",
+    "Stream": "stream",
     "TaskReport": "ledger.task_sums",
     "TaskStats": "ledger.task_sums",
     "TickInfo": "schedules.info",
@@ -108,6 +110,8 @@ if typing.TYPE_CHECKING:
     from dibs.operations.schedules import Schedules
     from dibs.schedules.info import ScheduleInfo, TickInfo
     from dibs.secret import Secret as Secret
+    from dibs.stream import Chunk as Chunk
+    from dibs.stream import Stream as Stream
 else:  # a type checker that saw `__getattr__` would accept every misspelled name
 
     def __getattr__(name: str) -> object:
@@ -125,7 +129,7 @@ else:  # a type checker that saw `__getattr__` would accept every misspelled nam
 
 __version__ = _VERSION
 
-# `Secret` is public too, but `import *` must not replace that of pydantic or Starlette.
+# `Secret`, `Stream` and `Chunk` are public too, but `import *` must not replace those of other libraries.
 __all__ = [
     "AccessRefused",
     "AppNotFound",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Sized
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future  # it imports logging, and `import dibs` must be fast
 
     from dibs.model.arguments import Parameters
+    from dibs.model.journal_writer import JournalWriter
 else:
     Parameters = lazy_type("dibs.model.arguments", "Parameters")
 
@@ -55,6 +56,13 @@ class Watch(Protocol):
     is_interrupted_at_save: bool
     #: See `Scheme.is_lost_early`. The task may have ended early, in the belief that this does not count.
     may_have_given_up: bool
+    #: Set by `open_journal`.
+    journal: JournalWriter | None
+
+    @property
+    def has_ledger(self) -> bool:
+        """Whether the broker can store a journal."""
+        ...
 
     @property
     def keeps_log(self) -> bool:
@@ -110,6 +118,14 @@ class Watch(Protocol):
         """
         ...
 
+    def open_journal(self, message: Message, lengths: Mapping[str, int]) -> JournalWriter:
+        """Return the run's journal. Only the first call creates it, with these arguments."""
+        ...
+
+    def send_journal(self) -> None:
+        """Have the journal's new entries stored soon, and before any later checkpoint or the outcome."""
+        ...
+
     def progress(self, done: float, total: float | None, note: str) -> None:
         """Record the job's progress."""
         ...
@@ -127,7 +143,7 @@ class Watch(Protocol):
         ...
 
     def lines(self) -> list[str]:
-        """Return the last lines that were logged."""
+        """End the run's reports, and return the last lines that were logged."""
         ...
 
 
@@ -283,6 +299,8 @@ def _check_amount(name: str, amount: float) -> float:
 
 #: The running job. Each thread and each coroutine sees its own.
 RUNNING: ContextVar[CurrentJob] = ContextVar("dibs-running-job")
+#: The runs of this process's executor, and those of each drain.
+RUNS_HERE: list[Sized] = []
 #: Set while a worker imports the app. Every enqueue calls it first.
 IMPORT_WARNING: ContextVar[Callable[[], None] | None] = ContextVar("dibs-import-warning", default=None)
 
@@ -302,6 +320,16 @@ def current_job() -> CurrentJob:
 def message_of(job: CurrentJob) -> Message:
     """Return the running job's message, for integrations."""
     return job._message  # noqa: SLF001 -- not part of the public interface
+
+
+def watch_of(job: CurrentJob) -> Watch:
+    """Return the watch of a running job."""
+    return job._watch  # noqa: SLF001 -- not part of the public interface
+
+
+def is_beside_job() -> bool:
+    """Tell a caller without a job whether this process is running any."""
+    return any(map(len, RUNS_HERE.copy()))
 
 
 def watch_here() -> Watch | None:

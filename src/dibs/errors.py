@@ -15,7 +15,7 @@
     ├── ResultError             a job has no result to return
     │   ├── JobFailed           it is dead: it failed, crashed, expired, was buried …
     │   ├── ResultCancelled     it was cancelled
-    │   ├── ResultNotKept       it is done, but its result was not kept or has been deleted
+    │   ├── ResultNotKept       its result, or a part of its stream, was not kept or has been deleted
     │   ├── ResultPending       it did not finish within the timeout
     │   └── UnknownJob          it was never enqueued, or its record has been deleted
     └── BrokerError             the broker could not do it
@@ -140,7 +140,7 @@ class ResultCancelled(ResultError):
 
 
 class ResultNotKept(ResultError):
-    """The job is done, but its result is not available. The message gives the reason."""
+    """The job is done, but its result is not available; or items of its stream are gone. The message says why."""
 
 
 class ResultPending(ResultError, TimeoutError):

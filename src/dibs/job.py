@@ -17,8 +17,9 @@ import msgspec
 from dibs.brokers.contract import Broker
 from dibs.client import unserved
 from dibs.client.guard import guarded, wait_until_done
+from dibs.client.polling import LAG
 from dibs.client.state import JobReader, state_of, view_of
-from dibs.client.watch import LAG, Watcher
+from dibs.client.watch import Watcher
 from dibs.current import watch_here
 from dibs.errors import (
     BadArguments,
@@ -39,6 +40,7 @@ from dibs.ledger.job_info import Ending, JobInfo, Status
 from dibs.model.amounts import check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.codec import CallMark
+from dibs.model.lazy_types import LazyGeneric
 from dibs.model.message import Message
 from dibs.model.options import Options
 from dibs.model.sizes import check_batch
@@ -51,6 +53,13 @@ from dibs.text import migration_hints
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
+    from dibs.client.streams import AsyncChunkIterator, ChunkIterator, Reader
+    from dibs.stream import Stream
+else:
+    AsyncChunkIterator = LazyGeneric("dibs.client.streams", "AsyncChunkIterator")
+    ChunkIterator = LazyGeneric("dibs.client.streams", "ChunkIterator")
+    Stream = LazyGeneric("dibs.stream", "Stream")
+
 #: Seconds between two reads of a record that is late.
 _PAUSE = 0.05
 #: Seconds of waiting for a result before the first check for a consumer, and the longest time between two checks.
@@ -60,6 +69,8 @@ _LONGEST_TIMEOUT = 9_223_372_036
 
 #: The task's return type.
 R_co = TypeVar("R_co", covariant=True)
+#: The type of a stream's items.
+T = TypeVar("T")
 
 
 @migration_hints.explain_attributes(migration_hints.JOB_ATTRIBUTES)
@@ -131,6 +142,29 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """
         return Watcher(self._source, self.id, self._unknown)
 
+    def stream(
+        self, stream: Stream[T], *, after: str | None = None, timeout: float | None = None
+    ) -> ChunkIterator[T]:
+        """Return an iterator over the chunks of a stream, which ends when the job has ended.
+
+        A reader may come at any time while the job is kept, and has no connection of its own. Its iterator waits
+        through an outage of the broker.
+
+        Args:
+            stream: the `Stream` that the task writes.
+            after: the id of the last chunk that the reader has had. None or "" reads from the first item.
+            timeout: the most seconds to wait for each chunk. The iterator then raises `ResultPending`, and can go on.
+
+        Raises:
+            UnknownJob: the job does not exist. The iterator raises it if the job is removed later.
+            BadOption: `after` is not the id of a chunk of this job and stream.
+            ResultNotKept: some items are gone. The iterator may raise it too.
+            BrokerError: see `status`.
+        """
+        from dibs.client.streams import ChunkIterator  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return ChunkIterator(self._reader(stream, after, timeout).open())
+
     def result(self, timeout: float | None = None) -> R_co:
         """Wait for the job to end, and return its result, decoded to the task's return annotation.
 
@@ -180,6 +214,14 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """Call `info` without blocking the event loop."""
         return await state_of(self._source).in_any_thread(self.info)
 
+    async def astream(
+        self, stream: Stream[T], *, after: str | None = None, timeout: float | None = None
+    ) -> AsyncChunkIterator[T]:
+        """Do as `stream`, for `async for`. A reader that waits blocks neither the event loop nor a thread."""
+        from dibs.client.streams import AsyncChunkIterator  # noqa: PLC0415 -- keeps `import dibs` light
+
+        return AsyncChunkIterator(await self._reader(stream, after, timeout).aopen())
+
     async def acancel(self) -> Literal["cancelled", "requested", "over"]:
         """Call `cancel` without blocking the event loop."""
         return await state_of(self._source).in_thread(self.cancel)
@@ -192,6 +234,12 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
             if not self.task and ending is not None and ending.result is not None:
                 return await in_timed_thread(timeout, lambda: self._result_of(ending))  # it reads the task's name
             return self._result_of(ending)
+
+    def _reader(self, stream: Stream[T], after: str | None, timeout: float | None) -> Reader[T]:
+        from dibs.client.streams import Reader  # noqa: PLC0415 -- keeps `import dibs` light
+
+        timeout = _check_timeout(timeout)
+        return Reader(self._source, self.id, stream, after=after, timeout=timeout, unknown=self._unknown)
 
     @contextmanager
     def _timing(self, timeout: float | None) -> Iterator[None]:

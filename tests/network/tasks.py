@@ -6,6 +6,7 @@ from pathlib import Path
 
 from dibs import Dibs, Every, Limit
 from tests.support.evidence import record
+from tests.support.streams import WORDS
 
 HISTORY = Path(os.environ.get("DIBS_TEST_LOG", "/dev/null"))
 
@@ -23,12 +24,26 @@ def work(job, waits=False):
         record(HISTORY, ending, job)
 
 
+def talk(job):
+    """Write the run's process id and a count, as long as `work` would run."""
+    record(HISTORY, "start", job)
+    count = 0
+    while not HISTORY.with_name(f"go-{os.getpid()}").exists():
+        WORDS.write(f"{os.getpid()} {count}")
+        count += 1
+        time.sleep(0.02)
+    record(HISTORY, "end", job)
+    return [os.getpid(), count]
+
+
 def make_app(url):
     app = Dibs(url)
     app.task(name="plain")(work)
     app.task(name="ordered", limit=Limit("order", ordered=True))(work)
     app.task(name="alone", limit=Limit("alone", running=1), on_lost="stop")(work)
     app.task(name="unique", unique="job")(work)
+    app.task(name="talk")(talk)
+    app.task(name="talk_limited", limit=Limit("talk", running=1))(talk)
     app.task(name="sweep", unique=True, schedule=Every(seconds=2))(lambda: None)
     return app
 

@@ -9,6 +9,7 @@ import pytest
 
 from tests.network.conftest import FAR, NEAR, PATIENCE, cut, dropping, nft
 from tests.support.pgbouncer import PgBouncer
+from tests.support.streams import WORDS, Follower
 from tests.support.timed_calls import begin
 from tests.support.waiting import until
 from tests.support.workers import ROOT
@@ -76,6 +77,32 @@ def test_a_long_cut_moves_the_jobs_and_breaks_no_order_and_no_limit(shop, url):
     shop.await_events("end", "ordered 4")
     assert shop.faults(may_repeat=executors) == []
     assert [queue.name for queue in app.control.queues() if queue.dead] == []
+
+
+@on_both
+def test_a_cut_off_worker_that_goes_on_writing_changes_no_stream(shop, url):
+    app, lost = shop.open(url), shop.start_worker(far(url))
+    names = "talk", "talk_limited"
+    near = [Follower(app.tasks[name].enqueue(name)) for name in names]
+    distant = [begin(list, shop.open(far(url)).job(each.job.id).stream(WORDS)) for each in near]
+    until(lambda: all(not each.poll() and each.seen for each in near))
+    (old,), (new,) = lost.executors, shop.start_worker(url).executors
+
+    with cut():
+        until(lambda: all(not each.poll() and each.seen[0] == f"{new} 0" for each in near), within=PATIENCE)
+        taken_over = [len(each.chunks) for each in near]
+    until(lambda: "joined again" in lost.log or "onnected" in lost.log.partition("worker ready")[2], within=PATIENCE)
+    shop.tell(f"go-{old}")
+    until(lambda: "dropped" in lost.log and all(not each.poll() for each in near), within=PATIENCE)
+    shop.tell(f"go-{new}")
+
+    for reader, far_chunks, since in zip(near, distant, taken_over, strict=True):
+        pid, count = reader.job.result(PATIENCE)
+        seen = []
+        for chunk in far_chunks.result(PATIENCE):
+            seen[chunk.start :] = chunk.items
+        assert reader.finish() == seen == [f"{new} {number}" for number in range(count)]
+        assert {pid} | {int(item.split()[0]) for _, items in reader.chunks[since:] for item in items} == {new}
 
 
 def test_after_a_silent_failover_the_enqueue_succeeds_and_the_worker_continues(shop, postgres):

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import dibs
-from dibs import Cron, Dibs, Limit, ResultPending, Unique
+from dibs import Cron, Dibs, Limit, ResultPending, Stream, Unique
 from dibs.brokers.sql.flows import cancel_backlog
 from dibs.model.message import new_id
 from tests.support.tracing import tracing
@@ -100,6 +100,15 @@ class Shop:
 
     def watch(self):
         return functools.partial(next, self.plain.enqueue().watch()), []
+
+    def stream(self):
+        job = self.plain.enqueue()
+
+        def call():
+            with contextlib.suppress(ResultPending):
+                next(job.stream(Stream[str]("words"), timeout=0))
+
+        return call, []
 
     def result(self):
         job = self.plain.enqueue()

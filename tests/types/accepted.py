@@ -11,6 +11,7 @@ from typing import Any, Literal, assert_type
 from dibs import (
     Cancelled,
     Checkpoint,
+    Chunk,
     CurrentJob,
     Dead,
     DeadJob,
@@ -30,6 +31,7 @@ from dibs import (
     RetryIn,
     Secret,
     Snooze,
+    Stream,
     TaskOptions,
     Unique,
 )
@@ -232,6 +234,15 @@ async def read_pages(*, page: Checkpoint[str | None] = Checkpoint(None)) -> None
 assert_type(reindex.enqueue(7), Job[int])
 assert_type(reindex(7, last=Checkpoint(500)), int)
 assert_type(read_pages.enqueue(), Job[None])
+
+tokens = Stream[str]("tokens")
+tokens.write("word")
+assert_type(next(reindex.enqueue(7).stream(tokens, after=None)), Chunk[str])
+
+
+async def follow(job: Job[int]) -> None:
+    async for chunk in await job.astream(Stream[int | None]("counts"), timeout=5):
+        assert_type(chunk.items, list[int | None])
 
 
 @app.task

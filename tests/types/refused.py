@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dibs import Checkpoint, Dibs, Ended, Header, Secret
+from dibs import Checkpoint, Dibs, Ended, Header, Secret, Stream
 
 app = Dibs("memory://")
 
@@ -104,6 +104,8 @@ def start_with_text(*, last: Checkpoint[int] = Checkpoint("")) -> None: ...  # r
 
 
 reindex.enqueue(7, 500)  # refused
+Stream[str]("tokens").write(7)  # refused
+reindex.enqueue(7).stream("tokens")  # refused
 reindex(7, last=500)  # refused
 
 

@@ -620,13 +620,16 @@ class Consumer(Protocol):
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         """Record the progress of running jobs in the ledger. The latest note wins; lost or late ones are ignored.
 
-        The caller calls this at most a few times a second, for all of its jobs together.
+        The caller calls this at most 25 times a second, for all of its jobs together.
 
         `Note.checkpoint` needs no ledger. It must survive this consumer's death, so that the job's next delivery has
         it. The call may return before it is stored, but the consumer then keeps the newest one through an outage.
 
+        `Note.entries` are all kept through an outage. They are stored in order, before the job's later checkpoints
+        and its outcome, and only while this consumer holds the job. Held by `tests/conformance/test_journals.py`.
+
         Raises:
-            BrokerError: the notes were not stored. The caller resends those that have checkpoints.
+            BrokerError: the notes were not stored. The caller resends those that have checkpoints or entries.
         """
         ...
 

@@ -49,6 +49,8 @@ class MoveItem(msgspec.Struct, frozen=True, kw_only=True):
     is_nameless: bool = False
     #: Why it must stay in the source: `message` lacks something that is stored there.
     flaw: str | None = None
+    #: The entries of its journal. The mover adds them.
+    journal: Sequence[bytes] = ()
 
     @property
     def id(self) -> str:

@@ -103,6 +103,11 @@ class LazyBroker:
         return self.locator(url, read(url)) if url else self.locator(self.url, self.address)
 
     @property
+    def handover_timeout(self) -> float:
+        """The most seconds that a call waits for the broker."""
+        return self._handover_timeout
+
+    @property
     def scheme(self) -> Scheme:
         """What is known about the broker without a connection."""
         return SCHEMES[self.address.scheme]

@@ -20,6 +20,7 @@ from dibs.ledger import privacy
 from dibs.ledger.error_report import ErrorReport
 from dibs.ledger.flow_info import FlowInfo
 from dibs.ledger.job_info import JobCounts, JobInfo, JobSelection, Matches, Page
+from dibs.ledger.journal_pages import JournalPage, PageRequest
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.periods import Window
 from dibs.ledger.snapshot import WorkerInfo
@@ -112,6 +113,12 @@ class _Ledger(_View[Ledger]):
         page = self._whole.jobs(self._narrow(selection), **options)
         jobs = [privacy.for_operator(privacy.for_handle(job, self._private.names)) for job in page.jobs]
         return replace(page, jobs=jobs)
+
+    def journal_pages(self, requests: Collection[PageRequest]) -> dict[PageRequest, JournalPage]:
+        return {
+            request: replace(page, size_bytes=0, entries=[]) if page.task in self._private.names else page
+            for request, page in self._whole.journal_pages(requests).items()
+        }
 
     def unfinished(self, selection: JobSelection) -> Matches:
         return self._whole.unfinished(self._narrow(selection))

@@ -1,16 +1,13 @@
-"""`job.watch()`: one thread per app polls the ledger for all watchers together.
-
-A watcher is registered only while it waits for its next value, so one that is abandoned needs no cleanup.
-"""
+"""`job.watch()`: the states of a job, which one thread polls for all watchers of an app."""
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Self
 
 from dibs.client.guard import guarded, wait_until_done
+from dibs.client.polling import LAG, Poller
 from dibs.client.state import JobReader, view_of
 from dibs.ledger.job_info import ENDED, JobInfo
 from dibs.process.threads import wrap_future
@@ -22,8 +19,6 @@ if TYPE_CHECKING:
 #: Seconds between two polls: for up to `_FEW` watchers, and for more.
 _SHORT_INTERVAL, _INTERVAL = 0.25, 1.0
 _FEW = 10
-#: Seconds by which a ledger that is not exact may lag behind.
-LAG = 2.0
 
 
 class Watcher:
@@ -107,49 +102,7 @@ def _state(info: JobInfo) -> object:
     return info.status, info.attempt, info.progress
 
 
-class _Poller:
-    """The open requests of this process. An app has a thread for as long as it has an entry here."""
-
-    def __init__(self) -> None:
-        self._lock = threading.RLock()  # entering a condition can be interrupted, and entering its lock cannot
-        self._changed = threading.Condition(self._lock)
-        self._requests: dict[JobReader, list[_Request]] = {}
-
-    def submit(self, app: JobReader, request: _Request) -> None:
-        """Poll for this request until its future is resolved or cancelled."""
-        with self._lock:
-            if app not in self._requests:
-                requests: list[_Request] = []
-                threading.Thread(target=self._run, args=(app, requests), name="dibs-watch", daemon=True).start()
-                self._requests[app] = requests
-            self._requests[app].append(request)
-            if request.is_urgent:
-                self._changed.notify_all()
-
-    def _run(self, app: JobReader, requests: list[_Request]) -> None:
-        next_poll = time.monotonic() + _SHORT_INTERVAL
-        while True:
-            with self._lock:
-                if self._requests.get(app) is not requests:  # the call that started this thread was interrupted
-                    return
-                self._changed.wait_for(lambda: self._urgent(app), next_poll - time.monotonic())
-                requests[:] = [each for each in requests if not each.future.done()]
-                if not requests:
-                    del self._requests[app]
-                    return
-                is_due = time.monotonic() >= next_poll
-                batch = list(requests) if is_due else self._urgent(app)
-            _poll(app, batch)
-            if is_due:
-                next_poll = time.monotonic() + (_SHORT_INTERVAL if len(batch) <= _FEW else _INTERVAL)
-
-    def _urgent(self, app: JobReader) -> list[_Request]:
-        return [each for each in self._requests[app] if each.is_urgent]
-
-
 def _poll(app: JobReader, requests: Sequence[_Request]) -> None:
-    for request in requests:
-        request.is_urgent = False
     try:
         broker = view_of(app)
         lag = 0.0 if broker.capabilities.is_ledger_exact else LAG
@@ -163,4 +116,6 @@ def _poll(app: JobReader, requests: Sequence[_Request]) -> None:
         request.offer(found.get(request.id), lag=lag)
 
 
-_POLLER = PerProcess(_Poller)
+_POLLER = PerProcess(
+    lambda: Poller("dibs-watch", _poll, lambda count: _SHORT_INTERVAL if count <= _FEW else _INTERVAL)
+)

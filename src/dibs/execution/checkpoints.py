@@ -42,8 +42,9 @@ class Saver:
         self._pid = PID.get()
         self._lock = allocate_lock()
         self._restored = saved = read_saved(message.headers)
-        #: The JSON of each saved value, and the number of changes. They are replaced together.
-        self._state = {name: bytes(data) for name, data in saved.values.items() if name in signature.checkpoints}, 0
+        values = {name: bytes(data) for name, data in saved.values.items() if name in signature.checkpoints}
+        #: The JSON of each saved value, the number of changes, and `Saved.written`. They are replaced together.
+        self._state = values, 0, saved.written if values else {}
         #: The type of each checkpoint's last value. A change on the way through JSON is reported for each new type.
         self._types: dict[str, type] = {}
         #: The monotonic time of the run's first change.
@@ -53,6 +54,12 @@ class Saver:
         #: The task's arguments for its checkpoints.
         self.arguments = {name: _RunCheckpoint(self._restore(name), self, name) for name in signature.checkpoints}
         self._warn_of_dropped()
+
+    def begin(self, watch: Watch) -> None:
+        """Start the run. Its streams continue behind the items that were written before the checkpoint."""
+        self.watch = watch
+        if self._restored.written:
+            watch.open_journal(self._message, self._state[2])
 
     def _restore(self, name: str) -> Any:
         if (data := self._state[0].get(name)) is None:
@@ -84,7 +91,7 @@ class Saver:
         data = self._signature.encode_checkpoint(name, value, may_warn=self._types.get(name) is not type(value))
         self._types[name] = type(value)
         with self._lock:
-            values, changes = self._state
+            values, changes, _ = self._state
             if values.get(name) == data:
                 return False
             values = {**values, name: data}
@@ -97,7 +104,8 @@ class Saver:
                 self._restored = replace(self._restored, first_save=now_ms())
             if not changes:
                 self._first_change = time.monotonic()
-            self._state = values, changes + 1
+            journal = None if self.watch is None else self.watch.journal
+            self._state = values, changes + 1, {} if journal is None else journal.lengths()
         return True
 
     def report(self, *, has_changed: bool) -> None:
@@ -111,11 +119,12 @@ class Saver:
 
     def encode(self, *, has_ended: bool = False) -> str:
         """Return the header with the newest values."""
-        values, changes = self._state
+        values, changes, written = self._state
         raw = {name: msgspec.Raw(data) for name, data in values.items()}
         saved = self._restored
         is_in_doubt = saved.is_in_doubt and not has_ended and time.monotonic() - self._first_change < SURVIVAL
-        return replace(saved, values=raw, count=saved.count + changes, is_in_doubt=is_in_doubt).encode()
+        count = saved.count + changes
+        return replace(saved, values=raw, count=count, is_in_doubt=is_in_doubt, written=written).encode()
 
     @property
     def message(self) -> Message:

@@ -20,6 +20,7 @@ import msgspec
 from dibs.brokers.contract import Broker, Consumer, DrainCheck
 from dibs.brokers.reconciling import MergeGuard, with_tasks
 from dibs.client.gating import Gating
+from dibs.current import RUNS_HERE
 from dibs.errors import UsageError
 from dibs.execution.caller_loop import CALLER_LOOP, CallerLoop, DrainCancelled
 from dibs.execution.drain_watch import DrainWatch
@@ -29,7 +30,7 @@ from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import LogEntry, describe_failure, has_handlers, prints, write
 from dibs.execution.run import Call, Unwatched
 from dibs.execution.runner import Runner
-from dibs.ledger.job_info import Note
+from dibs.ledger.job_info import Note, note_entries
 from dibs.model.checkpoints import read_saved
 from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, Message, now_ms
@@ -156,7 +157,8 @@ def _drain(
 
 def _new_watch(broker: Broker, caller: CallerLoop | None) -> Unwatched:
     """Return the watch for one run. Only the broker of a sandbox has `interrupts`."""
-    return DrainWatch(caller, interrupts=getattr(broker, "interrupts", False))
+    interrupts = getattr(broker, "interrupts", False)
+    return DrainWatch(caller, interrupts=interrupts, has_ledger=broker.capabilities.has_ledger)
 
 
 def _ready_after(outcome: Outcome) -> Sequence[Message]:
@@ -209,7 +211,9 @@ def _run(
     """Run and settle a job. Return its message with the newest checkpoints, and its outcome."""
     outcome: Outcome = Released()
     started, begun, private = now_ms(), None, runner.private_tasks
+    running = [watch]
     try:
+        RUNS_HERE.append(running)
         if any(asked.receipt == delivery.receipt for asked in consumer.cancelled()):
             outcome = Cancelled()
         elif not isinstance(begun := runner.begin(delivery.message), Call):
@@ -226,9 +230,14 @@ def _run(
         consumer.note([(delivery, Note(interrupted=Run(started, now_ms())))])
         raise
     finally:
+        with suppress(ValueError):  # Ctrl-C came first
+            RUNS_HERE.remove(running)
         if isinstance(begun, Call) and begun.saver is not None:
             saved = msgspec.structs.replace(begun.saver.message, is_private=delivery.message.is_private)
             delivery = msgspec.structs.replace(delivery, message=saved)
+        if watch.journal is not None:
+            delivery, note = note_entries(delivery, watch.journal.take())
+            consumer.note([(delivery, note)])
         outcome = private.to_store(delivery.message, outcome)
         consumer.settle([(delivery, outcome)])
     return private.mark(delivery.message), outcome

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dibs.execution.caller_loop import CallerLoop
 from dibs.execution.hooks import add_note
 from dibs.execution.run import Unwatched
+from dibs.system.forks import PID
 
 #: The words of asyncio, of uvloop and of aiohttp.
 _LOOP_WORDS = (
@@ -34,7 +35,9 @@ _OPEN_ON_THIS_LOOP = (
 class DrainWatch(Unwatched):
     """See `Watch`. Only `adrain` has a `caller`."""
 
-    def __init__(self, caller: CallerLoop | None, *, interrupts: bool) -> None:
+    def __init__(self, caller: CallerLoop | None, *, interrupts: bool, has_ledger: bool) -> None:
+        self.has_ledger = has_ledger
+        self._pid = PID.get()
         self._caller = caller
         self._interrupts = interrupts
 

@@ -14,12 +14,14 @@ import msgspec
 from dibs.current import RUNNING, BlockingCalls, CurrentJob, Watch
 from dibs.errors import BadArguments, BadTask, ResultPending
 from dibs.execution.around import await_inside, call_inside
+from dibs.execution.error_text import describe
 from dibs.execution.exits import exit_child, is_success
 from dibs.execution.hooks import Hooks
 from dibs.execution.retries import judge_failure
 from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
 from dibs.model import codec
+from dibs.model.headers import JOURNAL
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy, find_snooze
 from dibs.model.serialization.conversions import is_job, refuse_value
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
     from dibs.execution.checkpoints import Saver
     from dibs.functions.keys import KeyRule
     from dibs.functions.signature import Signature
+    from dibs.model.journal_writer import JournalWriter
 
 #: Seconds that a drained job waits for another job, which another process may be running.
 _TIMEOUT = 5.0
@@ -73,6 +76,10 @@ class Unwatched:
     is_stopped = False
     is_interrupted_at_save = False
     may_have_given_up = False
+    has_ledger = True
+    journal: JournalWriter | None = None
+    _has_ended = False
+    _pid: int | None = None
 
     @property
     def worker(self) -> str:
@@ -106,6 +113,17 @@ class Unwatched:
         del header
         return False
 
+    def open_journal(self, message: Message, lengths: Mapping[str, int]) -> JournalWriter:
+        """Return the run's journal. Its entries are stored with the outcome."""
+        from dibs.model.journal_writer import JournalWriter  # noqa: PLC0415 -- most jobs have no journal
+
+        journal: JournalWriter = vars(self).setdefault("journal", JournalWriter(message, lengths, self._pid))
+        journal.is_closed = self._has_ended
+        return journal
+
+    def send_journal(self) -> None:
+        """Do nothing."""
+
     def progress(self, done: float, total: float | None, note: str) -> None:
         """Ignore the progress."""
 
@@ -125,7 +143,10 @@ class Unwatched:
         """Ignore the lines."""
 
     def lines(self) -> list[str]:
-        """Return nothing."""
+        """Close the journal, and return no lines."""
+        self._has_ended = True
+        if self.journal is not None:
+            self.journal.is_closed = True
         return []
 
 
@@ -170,8 +191,8 @@ class Call(msgspec.Struct, frozen=True):
         started, pid = now_ms(), known_pid() or PID.get()
         if self.body is not None:
             self.body.begin()
-        if self.saver is not None:
-            self.saver.watch = watch
+        if self.saver is not None or JOURNAL in self.message.headers:
+            self._resume(watch)
         try:
             if self.hooks is None:
                 result = watch.call(self.function, self.args, self.kwargs)
@@ -190,8 +211,8 @@ class Call(msgspec.Struct, frozen=True):
         if known_pid() != pid:
             exit_child(None)
         run = Run(started, now_ms(), watch.lines())
-        if watch.is_interrupted_at_save or watch.may_have_given_up:  # otherwise half a job could count as done
-            return self._give_back(watch, run)
+        if watch.is_interrupted_at_save or watch.may_have_given_up or (watch.journal and watch.journal.refusal):
+            return self._give_back(watch, run)  # otherwise half a job could count as done
         if self.body is None and (  # where `Secret` is used, a number may be one that must not be stored
             result is None or (type(result) is int and result.bit_length() < 64 and SECRET_MODULE not in sys.modules)
         ):
@@ -213,8 +234,8 @@ class Call(msgspec.Struct, frozen=True):
         started, pid = now_ms(), known_pid() or PID.get()
         if self.body is not None:
             self.body.begin()
-        if self.saver is not None:
-            self.saver.watch = watch
+        if self.saver is not None or JOURNAL in self.message.headers:
+            self._resume(watch)
         try:
             if self.hooks is None:
                 result = await self.function(*self.args, **self.kwargs)
@@ -240,12 +261,19 @@ class Call(msgspec.Struct, frozen=True):
         if known_pid() != pid:
             exit_child(None)
         run = Run(started, now_ms(), watch.lines())
-        if watch.is_interrupted_at_save or watch.may_have_given_up:
+        if watch.is_interrupted_at_save or watch.may_have_given_up or (watch.journal and watch.journal.refusal):
             return self._give_back(watch, run)
         if type(result) not in _NEVER_AWAITABLE and inspect.iscoroutine(result):
             why = "returned a coroutine that was never awaited, so it never ran. Write `return await …`."
             return self._never_ran(result, why, run)
         return self._done(watch, result, run)
+
+    def _resume(self, watch: Watch) -> None:
+        """Continue with what the job's earlier runs have left."""
+        if self.saver is not None:
+            self.saver.begin(watch)
+        if JOURNAL in self.message.headers:  # readers must learn of this run even if it writes nothing
+            watch.open_journal(self.message, {})
 
     def finish(self, result: Any) -> Any:
         """Prepare a fan-out inside the `around` hooks, whose context `on_enqueue` must see."""
@@ -279,7 +307,9 @@ class Call(msgspec.Struct, frozen=True):
     def _done(self, watch: Watch, result: Any, run: Run) -> Outcome:
         """Return the outcome of a run that returned. A result that cannot be stored does not cause a retry."""
         if type(result) is _FanOut:
-            return msgspec.structs.replace(result.outcome, run=run)
+            waiting = result.outcome.message
+            waiting = waiting if watch.journal is None else watch.journal.mark(waiting)
+            return msgspec.structs.replace(result.outcome, message=waiting, run=run)
         if self.body is not None and self.body.has_not_run(result):
             return self._never_ran(result, _UNSTARTED, run)
         try:
@@ -331,13 +361,19 @@ class Call(msgspec.Struct, frozen=True):
         run = Run(started, now_ms(), watch.lines())
         if watch.is_cancelled:
             return Cancelled(run)
-        if watch.is_interrupted_at_save or (watch.may_have_given_up and find_snooze(error) is None):
+        journal = watch.journal
+        outcome: Outcome
+        if journal is not None and journal.refusal is not None:  # a retry would only write more
+            error = journal.refusal
+            outcome = Dead("failed", describe(error), run=run)
+        elif watch.is_interrupted_at_save or (watch.may_have_given_up and find_snooze(error) is None):
             return self._give_back(watch, run)
-        watch.explain(error)
-        if is_success(error):
+        elif is_success(error):
             outcome = self._done(watch, None, run)
         else:
+            watch.explain(error)
             message = self.message if self.saver is None else self.saver.message
+            message = message if journal is None else journal.mark(message)
             outcome = judge_failure(error, message, self.policy, run, self._warn)
         if self.hooks is not None and isinstance(outcome, Dead):
             for integration in self.hooks.integrations.values():
@@ -347,6 +383,8 @@ class Call(msgspec.Struct, frozen=True):
 
     def _give_back(self, watch: Watch, run: Run) -> Outcome:
         """Return the outcome of a run that may have done only a part of its job."""
+        if watch.journal is not None and watch.journal.refusal is not None:  # the task has caught it
+            return self._raised(watch, watch.journal.refusal, run.started)
         if not watch.is_interrupted_at_save:
             run = self._warn(_GAVE_UP, "is_lost", run)
         if self.policy.on_crash == "bury":

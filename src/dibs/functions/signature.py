@@ -188,11 +188,11 @@ class Signature:
                 data, is_known = msgspec.Raw(inputs.encode(value)), False
                 self._refuse_plain(name, value)
         except BadArguments as error:
-            raise BadArguments(f"Parameter {name!r} of task {self._name}: {error}") from None
+            raise BadArguments(f"{self._subject(name)}: {error}") from None
         if not is_known:
             if inputs.has_ended and is_plain_json(decoder.type):
                 raise BadArguments(
-                    f"Parameter {name!r} of task {self._name} gets the .ended of a call, but its annotation has no "
+                    f"{self._subject(name)} gets the .ended of a call, but its annotation has no "
                     "Ended. Annotate it, as in Ended[int] or list[Ended[Any]], or pass .output for the result itself."
                 )
             return data, value
@@ -332,11 +332,11 @@ class Signature:
     def _check_secrets(self, name: str, sent: Any, arriving: Any) -> None:
         from dibs.functions.secret_arguments import check_secrets  # noqa: PLC0415 -- only secrets need it
 
-        check_secrets(f"Parameter {name!r} of task {self._name}", sent, arriving)
+        check_secrets(self._subject(name), sent, arriving)
 
     def _warn_of_change(self, name: str, sent: Any, arriving: Any, *, may_warn: bool = True) -> None:
         if text := self._changes.describe_new(name, sent, arriving):
-            (notices.warn if may_warn else notices.log)(f"Parameter {name!r} of task {self._name}: {text}")
+            (notices.warn if may_warn else notices.log)(f"{self._subject(name)}: {text}")
 
     def _check_result_annotation(self) -> None:
         """Warn before the first job if its result could not be read afterwards."""
@@ -386,7 +386,7 @@ class Signature:
             if decoder.type is not Any and uses_pydantic(hint := self._declared_hint(name)):
                 from dibs.functions.arrivals import ArrivalCheck  # noqa: PLC0415 -- only pydantic needs it
 
-                checks[name] = ArrivalCheck(f"Parameter {name!r} of task {self._name}", name, hint, decoder)
+                checks[name] = ArrivalCheck(self._subject(name), name, hint, decoder)
         return checks
 
     def _check_inputs(self, body: bytes) -> None:
@@ -506,7 +506,7 @@ class Signature:
             data = self.encode_value(name, value)
         except (BadArguments, HasPlaceholder) as error:
             cause = error if isinstance(error, BadArguments) else "The output of a prepared call cannot be saved."
-            raise BadArguments(f"Parameter {name!r} of task {self._name}: {cause}") from None
+            raise BadArguments(f"{self._subject(name)}: {cause}") from None
         restored = self._decode_one(name, self._decoders[name], msgspec.Raw(data), is_new=True)
         if type(value) not in SCALARS and has_secret(data):
             self._check_secrets(name, value, restored)
@@ -611,10 +611,10 @@ class Signature:
         hint = self._hints.get(name, Any)
         if (typing.get_origin(hint) or hint) is not Checkpoint or name == "return":
             if name in self.checkpoints and hint is not Any:
-                raise BadTask(f"Parameter {name!r} of task {self._name} must be annotated as in Checkpoint[int].")
+                raise BadTask(f"{self._subject(name)} must be annotated as in Checkpoint[int].")
             return hint
         if name not in self.checkpoints:
-            raise BadTask(f"Parameter {name!r} of task {self._name} needs a default, as in `= Checkpoint(0)`.")
+            raise BadTask(f"{self._subject(name)} needs a default, as in `= Checkpoint(0)`.")
         return next(iter(typing.get_args(hint)), Any)
 
     @LazyProperty
@@ -632,7 +632,7 @@ class Signature:
         for name, error in self._unresolved.items():
             if not self._is_lenient or name in self.checkpoints:
                 raise BadTask(
-                    f"The annotations of task {self._name} can't be resolved: {error} (in {name!r}). Import what "
+                    f"The annotations of {self._owner} can't be resolved: {error} (in {name!r}). Import what "
                     "they name at run time, not under TYPE_CHECKING."
                 ) from error
         return hints
@@ -679,11 +679,18 @@ class Signature:
         except Exception as error:  # msgspec looks into the type, and so may run code of the type's own
             if not self._enforces(name):
                 return make_decoder(Any)
-            what = "The result" if name == "return" else f"Parameter {name!r}"
             raise BadTask(
-                f"{what} of task {self._name} is annotated {hint!r}, which has no JSON form: "
+                f"{self._subject(name)} is annotated {hint!r}, which has no JSON form: "
                 f"{describe_twins(hint) or error}"
             ) from error
+
+    @property
+    def _owner(self) -> str:
+        return f"task {self._name}"
+
+    def _subject(self, name: str) -> str:
+        """Name a parameter, or the result for "return", at the start of a message."""
+        return f"The result of {self._owner}" if name == "return" else f"Parameter {name!r} of {self._owner}"
 
     def _names(self, count: int) -> Sequence[str]:
         extra = count - len(self._positional)
@@ -722,13 +729,13 @@ class Signature:
             if self._enforces(name if name in self._decoders else self._others or name):
                 has_misplaced = "got `object`" in str(error) and has_secret(bytes(value))
                 advice = f" {ANNOTATE}" if has_misplaced else self._outer.advice
-                raise BadArguments(f"Parameter {name!r} of task {self._name}: {one_line(error)}.{advice}") from error
+                raise BadArguments(f"{self._subject(name)}: {one_line(error)}.{advice}") from error
             cause = error
         untyped = codec.decode(bytes(value))
         if decoder not in self._misfits:
             misfit = describe_misfit(decoder.type, untyped, cause, is_private=self._is_private)
             (notices.warn if is_new else notices.log)(
-                f"Parameter {name!r} of task {self._name} is annotated {inspect.formatannotation(decoder.type)}, but "
+                f"{self._subject(name)} is annotated {inspect.formatannotation(decoder.type)}, but "
                 f"{misfit}. It is passed as plain JSON. Correct the annotation or the value."
             )
             self._misfits.add(decoder)  # only now, so that `-W error` refuses every such call
@@ -746,9 +753,8 @@ class Signature:
         value = decode_encrypting(decoder.type, data)
         if decoder not in self._misfits:
             self._misfits.add(decoder)
-            what = "The result" if name == "return" else f"Parameter {name!r}"
             notices.log(
-                f"{what} of task {self._name} is annotated with Secret, but a job has a plain value for it. It is "
+                f"{self._subject(name)} is annotated with Secret, but a job has a plain value for it. It is "
                 "passed as a Secret, but stays unencrypted in the broker. If it is the token of a key that this "
                 'process lacks, add the key, and send it as {"dibs-secret": "ID:TOKEN"}.'
             )
@@ -768,7 +774,7 @@ class Signature:
                 path, part = next(find_unwritable(value), ((), None))
                 problem = str(refuse_value(part)) if is_job(part) else problem
                 where = f" It is at {format_path(name, path, hides_keys=self._is_private)}." if path else ""
-                text = f"Parameter {name!r} of task {self._name} can't be sent: {problem}.{where}"
+                text = f"{self._subject(name)} can't be sent: {problem}.{where}"
                 raise BadArguments(text) from None
 
 

@@ -11,7 +11,8 @@ import msgspec
 
 from dibs.errors import BadOption
 from dibs.model import tracebacks
-from dibs.model.message import to_datetime
+from dibs.model.headers import JOURNAL
+from dibs.model.message import Delivery, to_datetime
 from dibs.model.selection import TagFilter
 from dibs.model.values import Value
 from dibs.outcome import Run
@@ -60,6 +61,18 @@ class Note(msgspec.Struct, frozen=True):
     interrupted: Run | None = None
     #: The job's new header `CHECKPOINT`, which the delivery's message has too. None if unchanged.
     checkpoint: str | None = None
+    #: The next entries of the job's journal, in a note without anything else.
+    entries: list[bytes] | None = None
+    #: They are the job's first. The delivery's message has the header `JOURNAL` from now on.
+    starts_journal: bool = False
+
+
+def note_entries(delivery: Delivery, entries: list[bytes]) -> tuple[Delivery, Note]:
+    """Return the note for a run's next entries, and the delivery that stands for the run from then on."""
+    if JOURNAL in delivery.message.headers:
+        return delivery, Note(entries=entries)
+    marked = msgspec.structs.replace(delivery.message, headers={**delivery.message.headers, JOURNAL: 0})
+    return msgspec.structs.replace(delivery, message=marked), Note(entries=entries, starts_journal=True)
 
 
 class RunInfo(msgspec.Struct, Value, frozen=True, kw_only=True):

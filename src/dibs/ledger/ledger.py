@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
     from dibs.ledger.error_report import ErrorReport
     from dibs.ledger.forecast import RecentArrivals
+    from dibs.ledger.journal_pages import JournalPage, PageRequest
     from dibs.ledger.periods import Window
     from dibs.ledger.releases import Release
     from dibs.ledger.task_sums import SumsByStart
@@ -152,6 +153,17 @@ class Ledger(Protocol):
             id: the job's id.
             is_ours: this process enqueued the job through this broker.
         """
+        ...
+
+    def journal_pages(self, requests: Collection[PageRequest]) -> dict[PageRequest, JournalPage]:
+        """Return a page for each request whose job is known. One statement usually reads them all.
+
+        If a page shows the job's end, the journal is complete. Held by `tests/conformance/test_journals.py`.
+        """
+        ...
+
+    def journal(self, id: str) -> list[bytes]:  # noqa: A002
+        """Return all entries of a job's journal, also if the job is private."""
         ...
 
     def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:

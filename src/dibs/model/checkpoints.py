@@ -48,6 +48,8 @@ class Saved(msgspec.Struct, frozen=True, omit_defaults=True):
     is_in_doubt: bool = False
     #: A digest of `values` at the start of a suspect's run that followed the death of a worker.
     resumed: int = 0
+    #: The number of items in each stream at the last change.
+    written: dict[str, int] = {}
 
     def encode(self) -> str:
         """Return the header."""

@@ -23,6 +23,8 @@ NO_DEBOUNCE = "dibs-no-debounce"
 PAUSE_DELAY = "dibs-set-aside"
 #: The checkpoints of a job whose task has any. See `dibs.model.checkpoints`.
 CHECKPOINT = "dibs-checkpoint"
+#: Marks a job that has a journal, with the bytes that its earlier runs have written. See `dibs.model.journal`.
+JOURNAL = "dibs-journal"
 #: The attempt that a job with `on_crash="bury"` has started. Other values are void. See `dibs.model.start_marks`.
 STARTED = "dibs-started"
 #: Marks a job with `on_lost="stop"`. See `dibs.model.lost_runs`.

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from dibs.model.checkpoints import SNOOZED_AFTER, Saved, is_in_backoff, read_saved, start_over
 from dibs.model.headers import (
     CHECKPOINT,
+    JOURNAL,
     NO_DEBOUNCE,
     OF_DJANGO_CALL,
     PREFIX,
@@ -30,7 +31,8 @@ _INCIDENTAL = (
     *("traceparent", "tracestate", "baggage", "sentry-trace", "b3", "x-b3-", "uber-trace-id", "uberctx-"),
     *("x-datadog-", "x-amzn-trace-id", "x-cloud-trace-context", "elastic-apm-traceparent", "newrelic", "ot-tracer-"),
 )
-_OF_TICK = (SCHEDULE, TICK, TICK_DISTANCE)
+#: The headers that stay with a job when it takes the content of a call.
+_OF_JOB = (SCHEDULE, TICK, TICK_DISTANCE, JOURNAL)
 #: The most warnings of one process. A program may generate the names of its headers.
 _MAX_WARNINGS = 1000
 
@@ -159,9 +161,9 @@ def mark_replay(dead: Message) -> Message:
 
 
 def _take_over(waiting: Message, call: Message, keys: Keys) -> Message:
-    """Return the job with the call's content. It remains the job of its own tick, or of none."""
-    headers = {name: value for name, value in call.headers.items() if name not in _OF_TICK}
-    headers |= {name: waiting.headers[name] for name in _OF_TICK if name in waiting.headers}
+    """Return the job with the call's content. It remains the job of its own tick, and keeps its journal."""
+    headers = {name: value for name, value in call.headers.items() if name not in _OF_JOB}
+    headers |= {name: waiting.headers[name] for name in _OF_JOB if name in waiting.headers}
     taken = with_keys(replace(waiting, body=call.body, headers=headers), keys)
     return start_over(taken) if CHECKPOINT in headers or CHECKPOINT in waiting.headers else taken
 

@@ -6,10 +6,13 @@ import copy
 import functools
 import json
 import threading
+import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Protocol
+
+from msgspec.structs import replace
 
 from dibs.brokers.contract import Consumer, Merged
 from dibs.brokers.memory.engine import MemoryEngine
@@ -24,6 +27,7 @@ from dibs.brokers.sqlite.tables.gate_table import SqliteGateTable
 from dibs.brokers.tables.connection import Connection
 from dibs.errors import ResultPending
 from dibs.ledger.job_info import Ending
+from dibs.ledger.journal_pages import JournalPage, PageRequest
 from dibs.model.headers import SNOOZE_REASON
 from dibs.model.keys import Declared, latest_terms
 from dibs.model.merging import is_debounced
@@ -186,6 +190,19 @@ class _Ledger(SqlLedger):
         super().__init__(broker.engine, app_scope)
         self._broker = broker
         self._observer = observer
+        #: The monotonic time since which the readers of each waiting job have seen nothing new.
+        self._idle_since: dict[PageRequest, float] = {}
+
+    def journal_pages(self, requests: Collection[PageRequest]) -> dict[PageRequest, JournalPage]:
+        pages = super().journal_pages(requests)
+        for request, page in pages.items():
+            job = None if page.end or page.entries else self._broker.find(page.job)
+            if job is None or job.read().status == "running":
+                self._idle_since.pop(request, None)
+            elif time.monotonic() - self._idle_since.setdefault(request, time.monotonic()) >= _TIMEOUT:
+                del self._idle_since[request]
+                pages[request] = replace(page, hindrance=self._pending(job))
+        return pages
 
     def watch(self, id: str, *, is_ours: bool) -> _Waiter:  # noqa: A002 -- the word of the API
         ending = super().watch(id, is_ours=is_ours)

@@ -24,7 +24,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import queue_stats
 from dibs.brokers.tables.states import DELAYED, DUE, PARKED, READY, RUNNING, STALLED
 from dibs.ledger.tally import MinuteSums
-from dibs.model.message import Message, now_ms
+from dibs.model.message import Delivery, Message, now_ms
 
 #: The index ranges of the ready and of the delayed jobs. A job that is due counts as ready, also if it is parked
 #: or no worker has promoted it. A pending job counts as delayed, and a stalled job as neither.
@@ -203,6 +203,13 @@ class JobTable(Protocol):
     @abstractmethod
     def set_held_headers(self, connection: Connection, jobs: Mapping[Receipt, rows.JobRow]) -> None:
         """Replace the headers of running jobs with those of these rows. A lost receipt is skipped."""
+
+    @abstractmethod
+    def append(self, connection: Connection, entries: Sequence[tuple[Delivery, bytes]]) -> None:
+        """Add entries to the journals of running jobs, in order. A lost receipt is skipped.
+
+        No crash of the database may lose an entry and keep its job's receipt, which would leave a gap.
+        """
 
     @abstractmethod
     def find_held(self, connection: Connection, receipts: Collection[Receipt]) -> set[Receipt]:

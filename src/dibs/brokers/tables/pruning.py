@@ -24,12 +24,14 @@ _HAS_FORGETTABLE = (
 _FORGET = "DELETE FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(?))"
 _HAS_LIVES = "SELECT EXISTS (SELECT 1 FROM dibs_runs) OR EXISTS (SELECT 1 FROM dibs_notes)"
 _IN_USE = """
-SELECT EXISTS (SELECT 1 FROM dibs_bodies), EXISTS (SELECT 1 FROM dibs_tags), EXISTS (SELECT 1 FROM dibs_merges)
+SELECT EXISTS (SELECT 1 FROM dibs_bodies), EXISTS (SELECT 1 FROM dibs_tags), EXISTS (SELECT 1 FROM dibs_merges),
+       EXISTS (SELECT 1 FROM dibs_journal)
 """
 _FORGET_RUNS = "DELETE FROM dibs_runs WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_NOTES = "DELETE FROM dibs_notes WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_MERGES = "DELETE FROM dibs_merges WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_LETTERS = "DELETE FROM dibs_letters WHERE letter IN (SELECT value FROM json_each(?))"
+_FORGET_JOURNALS = "DELETE FROM dibs_journal WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_BODIES = "DELETE FROM dibs_bodies WHERE job IN (SELECT value FROM json_each(?))"
 
 
@@ -56,15 +58,17 @@ def _delete(connection: Connection, found: list[tuple[int, str]]) -> int:
 
 
 def forget(connection: Connection, ids: Collection[str]) -> None:
-    """Delete the runs, notes, tags, merged calls and bodies of these deleted jobs."""
+    """Delete the runs, notes, tags, merged calls, bodies and journals of these deleted jobs."""
     forget_lives(connection, ids)
-    has_bodies, has_tags, has_merges = connection.execute(_IN_USE).fetchone()
+    has_bodies, has_tags, has_merges, has_journals = connection.execute(_IN_USE).fetchone()
     if has_tags:
         tags.remove(connection, ids)
     if has_merges:
         connection.execute(_FORGET_MERGES, (json.dumps(list(ids)),))
     if has_bodies:
         connection.execute(_FORGET_BODIES, (json.dumps(list(ids)),))
+    if has_journals:
+        connection.execute(_FORGET_JOURNALS, (json.dumps(list(ids)),))
 
 
 def forget_lives(connection: Connection, ids: Collection[str]) -> None:

@@ -345,6 +345,14 @@ ADDITIONS = {
     "dibs_picture_steps_open": """
         CREATE INDEX dibs_picture_steps_open ON dibs_picture_steps (picture, state)
         WHERE state IN ('dead', 'released')""",
+    "dibs_journal": """
+        CREATE TABLE dibs_journal (  -- see dibs.model.journal
+            job   TEXT NOT NULL,
+            start INTEGER NOT NULL,  -- the bytes of the job's earlier entries
+            data  BLOB NOT NULL,
+            PRIMARY KEY (job, start)
+        ) STRICT""",
+    "dibs_journal_first": "CREATE INDEX dibs_journal_first ON dibs_journal (job) WHERE start = 0",
 }
 
 _MISSING = """

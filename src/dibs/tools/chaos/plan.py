@@ -138,6 +138,11 @@ class PlannedJob(msgspec.Struct, frozen=True):
         return self.unique_key is not None or (self.series is not None and self.series.rule == "debounce")
 
     @property
+    def has_stream(self) -> bool:
+        """Whether its task writes a stream."""
+        return self.kind in {"async", "saving", "flaky"} and not (self.flow or self.is_once or self.may_merge)
+
+    @property
     def items(self) -> int:
         """The number of items of a `saving` job."""
         return round(self.seconds / ITEM)

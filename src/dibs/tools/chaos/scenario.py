@@ -35,6 +35,7 @@ from dibs.tools.chaos.processes import WORKERS, Processes
 from dibs.tools.chaos.producer import Brief
 from dibs.tools.chaos.series import SeriesCheck
 from dibs.tools.chaos.server import Server
+from dibs.tools.chaos.streams import StreamReaders, StreamReport
 from dibs.tools.chaos.tasks import ASYNC, CALM, NAMESPACE, SYNC, app
 from dibs.tools.chaos.ticks import TickReport, Ticks
 from dibs.tools.chaos.verdict import Findings, Verdict, judge, lines
@@ -136,6 +137,7 @@ class _Run:
         self._has_all_ticks = False
         self._orders = orders_by_id(self._plan, self._run)
         self._probes = Probes(self._account, self._orders.values())
+        self._readers = StreamReaders(self._account, self._orders)
         self._injector = FaultInjector(fleet, self._server, self._account)
         self._begin = time.monotonic()
         self._said = self._counted = 0.0
@@ -171,6 +173,7 @@ class _Run:
             if self._is_kept:
                 stack.callback(shutil.rmtree, self._directory, ignore_errors=True)
             stack.callback(app.close)
+            stack.callback(self._readers.close)
             stack.callback(self._ticks.close)
             stack.callback(self._operator.stop)
             stack.callback(self._server.restore)
@@ -308,6 +311,7 @@ class _Run:
             time.sleep(_POLL_INTERVAL)
             self._count()
         self._account.add(self._evidence.news())
+        self._readers.follow_new()
         report = judge(
             self._account,
             Findings(
@@ -322,6 +326,7 @@ class _Run:
                 surprises=self._fleet.surprises,
                 is_whole=is_whole,
                 ticks=self._ticks.report(self._server.outages) if is_whole else TickReport(),
+                streams=self._readers.report() if is_whole else StreamReport(),
             ),
         )
         try:
@@ -341,6 +346,7 @@ class _Run:
         """Read new events, restart processes, show the progress, and sleep briefly."""
         self._interruption.check()
         self._account.add(self._evidence.news())
+        self._readers.follow_new()
         self._fleet.maintain()
         self._server.maintain(self._account.last_told)
         self._show_progress()

@@ -9,15 +9,17 @@ import resource
 import signal
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, ParamSpec, TypeVar
 
 from dibs.app import Dibs
 from dibs.checkpoint import Checkpoint
 from dibs.current import current_job
+from dibs.errors import LedgerUnavailable
 from dibs.model.backoff import Backoff
 from dibs.model.message import new_id
 from dibs.outcome import Retry
+from dibs.stream import Stream
 from dibs.task import AnyTask, Task
 from dibs.tools.chaos.plan import ITEM, PlannedJob
 from dibs.tools.harness.event_log import EventWriter
@@ -40,6 +42,7 @@ CALM = "calm"
 app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
 #: This app has none, so its executors run one job at a time on the main thread, or several on threads.
 plain_app = Dibs(namespace=NAMESPACE, handover_timeout=5.0)
+OUTPUT = Stream[str]("output")
 EVENTS = EventWriter.from_environment()
 
 
@@ -69,28 +72,32 @@ def work(seconds: float) -> None:
 
 @app.task(queue=ASYNC, backoff=SOON)
 async def awork(seconds: float) -> None:
-    """Sleep for `seconds` without blocking the event loop."""
+    """Sleep for `seconds` without blocking the event loop, and write items that name the run."""
     with recorded() as run:
-        for pause in _pulses(seconds, run):
+        for count, pause in enumerate(_pulses(seconds, run)):
+            _write(f"{run} {count}")
             await asyncio.sleep(pause)
+        _write(f"{run} end")
 
 
 @_task()
 def saving(items: int, *, last: Checkpoint[int] = Checkpoint(0)) -> None:
-    """Record each item, and then save its number. After the last fault, items take no time."""
+    """Record and write each item, and then save its number. After the last fault, items take no time."""
     with recorded() as run:
         for item in range(last.value + 1, items + 1):
             if not EVENTS.directory.with_name(CALM).exists():
                 time.sleep(ITEM)
             EVENTS.write("item", current_job().id, run=run, detail=str(item))
+            _write(str(item))
             last.save(item)
 
 
 @_task()
 def flaky(how: str) -> None:
-    """Fail on the first run, with an exception or by requesting a retry."""
+    """Fail on the first run, with an exception or by requesting a retry. Only that run writes an item."""
     with recorded():
         if current_job().attempt == 1:
+            _write("void")
             if how == "retry":
                 raise Retry(delay=0.1)
             raise ValueError("The first run of this job fails.")
@@ -147,6 +154,11 @@ def recorded() -> Iterator[str]:
         EVENTS.write("fail", job, run=run)
         raise
     EVENTS.write("end", job, run=run)
+
+
+def _write(item: str) -> None:
+    with suppress(LedgerUnavailable):  # the other checks work with `ledger=off`
+        OUTPUT.write(item)
 
 
 def _pulses(seconds: float, run: str) -> Iterator[float]:

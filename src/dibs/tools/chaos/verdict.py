@@ -19,6 +19,7 @@ from dibs.tools.chaos.processes import UnexpectedExit
 from dibs.tools.chaos.redelivery import SETTLING, Waits, measure
 from dibs.tools.chaos.series import SeriesCheck, SeriesReport
 from dibs.tools.chaos.server import Outage
+from dibs.tools.chaos.streams import StreamReport
 from dibs.tools.chaos.ticks import TickReport
 from dibs.tools.harness.screen import Figure
 
@@ -45,6 +46,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True):
     #: False if the user interrupted the run, so unfinished jobs might still have completed.
     is_whole: bool = True
     ticks: TickReport = msgspec.field(default_factory=TickReport)
+    streams: StreamReport = msgspec.field(default_factory=StreamReport)
     #: The keys whose probes did not end.
     blocked: Sequence[str] = ()
 
@@ -90,6 +92,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     surprises: list[UnexpectedExit]
     ticks: TickReport
     checkpoints: CheckpointReport
+    streams: StreamReport
     once: OnceReport
     #: None without `--limits`, and with `--flows`.
     limits: LimitReport | None
@@ -103,7 +106,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     def affected(self) -> list[str]:
         """The ids of the jobs for which a guarantee was broken."""
         jobs = [*self.lost, *self.wrongly_dead, *self.stored_though_refused, *self.checkpoints.skipped]
-        jobs += self.once.repeated + self.once.unstarted
+        jobs += self.once.repeated + self.once.unstarted + list(self.streams.wrong)
         if self.limits is not None:
             jobs += self.limits.missed_calls + [job for overlap in self.limits.overlaps for job in overlap.jobs]
         if (series := self.series) is not None:
@@ -159,6 +162,7 @@ def judge(account: Account, findings: Findings) -> Verdict:
         faults=dict(sorted(Counter(strike.kind for strike in findings.strikes).items())),
         ticks=findings.ticks,
         checkpoints=check_checkpoints(account, findings.orders, findings.strikes),
+        streams=findings.streams,
         once=once.report(findings.orders, dead, has_copies=findings.server.startswith("RabbitMQ")),
         limits=limits,
         series=series,
@@ -231,6 +235,9 @@ def lines(report: Verdict) -> list[Figure]:
         rows.append(excused if is_excused else _none(excused.name, ticks.twice))
     if report.checkpoints.jobs:
         rows += _checkpoint_lines(report.checkpoints)
+    if (streams := report.streams).jobs:
+        rows.append(Figure("streams", str(streams.jobs), f"read live; {streams.replaced} had items replaced"))
+        rows.append(_none("wrong streams", list(streams.wrong)))
     if report.once.jobs:
         rows += _once_lines(report.once)
     if report.limits is not None:

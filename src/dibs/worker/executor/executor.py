@@ -16,6 +16,7 @@ from typing import Any, NoReturn
 from dibs.app import Dibs, hooks_of, make_runner
 from dibs.brokers.url import scheme_of
 from dibs.client.state import state_of
+from dibs.current import RUNS_HERE
 from dibs.errors import SecretError
 from dibs.execution.hooks import name_of
 from dibs.execution.lifespan import Lifespan
@@ -168,6 +169,8 @@ class Executor:
             serve_logins(self.link, address.login)
         scheme = scheme_of(absolute_url(app))
         self.link.largest_batch, self.link.is_lost_early = scheme.most_held // 3, scheme.is_lost_early
+        self.link.has_ledger = address.options.get("ledger") != "off"
+        RUNS_HERE.append(self.isolation.running)
         self.link.on_reconcile = functools.partial(self._on_reconcile, copy_context())
         self.link.send(
             Ready(

@@ -113,6 +113,8 @@ class SupervisorLink:
         self.lost: frozenset[int] = frozenset()
         #: See `Scheme.is_lost_early`.
         self.is_lost_early = False
+        #: See `Watch.has_ledger`.
+        self.has_ledger = True
         #: The numbers of the runs that must be cancelled.
         self.cancelled: frozenset[int] = frozenset()
         #: See `CancelRuns.stopped`.

@@ -57,6 +57,8 @@ _TIMEOUT_INTERVAL = 0.25
 _FAULT_INTERVAL = 1.0
 #: Seconds between checks for lost jobs during a backoff, in which the consumer cannot wake the supervisor.
 _LOST_INTERVAL = 0.1
+#: Seconds between two writes of journals. It is below the interval of an executor, so a single one never waits.
+_ENTRIES_INTERVAL = 0.04
 
 
 class BrokerClient:
@@ -74,6 +76,9 @@ class BrokerClient:
         #: The outcomes that wait to be stored, in lists and groups.
         self._outcomes: list[Sequence[Ended]] = []
         self._interrupted: list[tuple[Delivery, Note]] = []
+        #: The entries of journals that wait, and when to store them. They precede any checkpoint or outcome.
+        self._entries: list[tuple[Delivery, Note]] = []
+        self._entries_due = 0.0
         #: The number of outcomes of each kind. A snooze and a requeue without a run do not count.
         self.ended: Counter[type[Outcome]] = Counter()
         #: Set by each outcome, unless the worker lacks the job's task or a parameter. `IdleExit` clears it.
@@ -201,6 +206,8 @@ class BrokerClient:
             due = self.reconciling.due
         if self._rerouter.pause_end:
             due = min(due, self._rerouter.pause_end)
+        if self._entries:
+            due = min(due, self._entries_due)
         timeout, until_poll = self._consumer.timeout(), due - time.monotonic()
         if self.faults.has_any:
             until_poll = min(until_poll, _FAULT_INTERVAL)
@@ -239,6 +246,10 @@ class BrokerClient:
         """Record an interrupted run without an outcome, for the job's history."""
         self._interrupted.append((delivery, Note(interrupted=run)))
 
+    def append(self, delivery: Delivery, note: Note) -> None:
+        """Keep the next entries of a job's journal for `record`."""
+        self._entries.append((delivery, note))
+
     def release(self, deliveries: Iterable[Delivery]) -> None:
         """Requeue deliveries at the next `record`. This costs no attempt."""
         if released := [(delivery, Released()) for delivery in deliveries]:
@@ -246,7 +257,8 @@ class BrokerClient:
 
     def record(self) -> None:
         """Store the outcomes. If the broker fails, keep them and receive nothing until the retry."""
-        if self._consumer is not None and (self._outcomes or self._interrupted) and not self.pause.is_on:
+        is_due = self._outcomes or self._interrupted or (self._entries and time.monotonic() >= self._entries_due)
+        if is_due and self._consumer is not None and not self.pause.is_on:
             self._settle(self._consumer)
         if self.faults.buried:
             self._report_buried()
@@ -256,6 +268,8 @@ class BrokerClient:
         if self._drain_check is not None:
             self._drain_check.reset()
         try:
+            if self._entries:
+                self._store_entries(consumer)
             if self._interrupted:
                 self._store_interrupted(consumer)
             if self._rerouter.pause_end:
@@ -277,6 +291,12 @@ class BrokerClient:
                 self.faults.succeed("settle")
             if self.tally is not None:
                 self.tally.count(outcomes)
+
+    def _store_entries(self, consumer: Consumer) -> None:
+        if self._entries:
+            self._entries_due = time.monotonic() + _ENTRIES_INTERVAL
+            consumer.note(self._entries)
+            self._entries = []
 
     def _store_interrupted(self, consumer: Consumer) -> None:
         try:
@@ -329,6 +349,8 @@ class BrokerClient:
             return None
         outcomes = join(*self._outcomes)
         try:
+            if self._entries:
+                self._store_entries(self._consumer)
             deliveries = self._consumer.exchange(outcomes, limit)
         except BrokerError as error:
             self._begin_pause("receive", error)
@@ -375,6 +397,7 @@ class BrokerClient:
         if self._consumer is None or self.pause.is_on:
             return False
         try:
+            self._store_entries(self._consumer)
             self._consumer.note(notes)
         except BrokerError as error:
             self._warn("progress and logs of running jobs could not be stored: %s", error)
@@ -386,6 +409,7 @@ class BrokerClient:
         if self._consumer is None or not self.is_consuming:
             return None
         try:
+            self._store_entries(self._consumer)
             return self._consumer.save(delivery)
         except BrokerError as error:
             self._warn("checkpoints of running jobs could not be stored: %s", error)

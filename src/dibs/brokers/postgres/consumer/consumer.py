@@ -155,7 +155,7 @@ class PostgresConsumer:
         return self._mailbox.take_stack_requests()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
-        """See `Consumer.note`. During an outage, only the interrupted runs and the checkpoints are kept."""
+        """See `Consumer.note`. During an outage, progress and logs are dropped."""
         self._check_caller()
         if self._mailbox.outage is not None:
             notes = lasting_notes(notes)

@@ -49,12 +49,12 @@ class Requests(msgspec.Struct):
 
 
 def lasting_notes(notes: Sequence[tuple[Delivery, Note]]) -> list[tuple[Delivery, Note]]:
-    """Return the notes that must outlast an outage: the interrupted runs, and the newest checkpoints of each job."""
+    """Return the notes that must outlast an outage: interrupted runs, entries, and each job's newest checkpoints."""
     newest = {delivery.receipt: note for delivery, note in notes if note.checkpoint is not None}
     return [
         (delivery, note)
         for delivery, note in notes
-        if note.interrupted is not None or newest.get(delivery.receipt) is note
+        if note.interrupted is not None or note.entries or newest.get(delivery.receipt) is note
     ]
 
 

@@ -41,7 +41,8 @@ from dibs.brokers.tables.ledger.queue_stats import Begun
 from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, PARKED, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
-from dibs.model.message import Message
+from dibs.model.journal import in_batches
+from dibs.model.message import Delivery, Message
 
 #: Seconds after which scans start from the beginning once more. They then find what a bookmark cannot: claims that a
 #: crash of the server undid unnoticed, behind a pooler, and jobs that were settled after their `keep` had passed.
@@ -229,8 +230,11 @@ _DELETE_MOVED = _DELETE.format(_IS_MOVING)
 _FORGETTABLE = """
 SELECT 1 FROM dibs_finished WHERE state = ? AND ended + keep >= ? AND ended + keep < ? ORDER BY ended + keep LIMIT 1
 """
-_PRUNE = "SELECT cardinality(ids), last FROM dibs_prune_1(?, ?, ?, ?)"
-_FORGET = "SELECT dibs_forget_1(?)"
+_PRUNE = "SELECT cardinality(ids), last, dibs_forget_journals_1(ids) IS NULL FROM dibs_prune_1(?, ?, ?, ?)"
+_FORGET = "SELECT dibs_forget_1(?1), dibs_forget_journals_1(?1)"
+_APPEND = "SELECT dibs_append_1(?, ?, ?, ?)"
+#: A statement gets no further entry of a journal once it has so many bytes.
+_APPEND_BYTES = 8 * 1024 * 1024
 #: A worker sends these all the time.
 FREQUENT = _PEEK, _CLAIM, _CLAIM_MANY, _SETTLE, _SETTLE_MANY, _FINISH, _FORGETTABLE, _FORGET
 # Served by dibs_minutes_in_order.
@@ -388,6 +392,12 @@ class PostgresJobTable(JobTable):
         seqs, receipts = zip(*jobs, strict=True)
         connection.execute(_SET_HELD_HEADERS, (seqs, receipts, [row.headers for row in jobs.values()]))
 
+    def append(self, connection: Connection, entries: Sequence[tuple[Delivery, bytes]]) -> None:
+        """See `JobTable.append`. It needs no transaction."""
+        for batch in in_batches(entries, _APPEND_BYTES):
+            given = [(delivery.message.id, *delivery.receipt, entry) for delivery, entry in batch]
+            connection.execute(_APPEND, list(zip(*given, strict=True)))
+
     def find_held(self, connection: Connection, receipts: Collection[Receipt]) -> set[Receipt]:
         return set(connection.execute(_HELD, ([seq for seq, _ in receipts],))).intersection(receipts)
 
@@ -494,7 +504,7 @@ class PostgresJobTable(JobTable):
     def prune(self, connection: Connection, most: int) -> int:
         now, total = self.now(), 0
         for state, first in self._pruned.items():
-            count, last = connection.execute(_PRUNE, (state, first, now, most - total)).fetchone()
+            count, last, _ = connection.execute(_PRUNE, (state, first, now, most - total)).fetchone()
             total += count
             if count:
                 self._pruned[state] = max(first, min(last, now - _LATE))

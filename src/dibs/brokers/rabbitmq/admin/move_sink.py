@@ -23,6 +23,7 @@ from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerError, BrokerUnavailable, MessageTooLarge, UsageError
 from dibs.model import sizes
+from dibs.model.journal import in_batches, with_offsets
 from dibs.model.message import Message, now_ms
 from dibs.model.names import DEAD_SUFFIX
 from dibs.model.url import Address
@@ -30,6 +31,8 @@ from dibs.outcome import Dead, DeadLetter, is_reason
 
 #: The most jobs in one ledger record.
 _RECORD_JOBS = 100
+#: A record gets no further entry of a journal once it has so many bytes.
+_RECORD_BYTES = 512 * 1024
 #: Seconds by which the clocks of server and movers may differ.
 _SKEW = 600.0
 
@@ -107,7 +110,8 @@ class RabbitSink:
 
     def _publish(self, pieces: Sequence[MoveItem]) -> None:
         for piece in pieces:
-            _check_intact(piece.message)
+            self._check_job(piece)
+        self._write_journals(pieces)
         if pieces[0].letter is None:
             self._send([piece.message for piece in pieces])
             return
@@ -115,12 +119,26 @@ class RabbitSink:
         self._check(batch, producer)
         producer.publish(batch, self._timeout)
 
+    def _check_job(self, piece: MoveItem) -> None:
+        _check_intact(piece.message)
+        if piece.journal and not self._has_ledger:
+            raise UsageError(
+                "It has written output, which needs the ledger. Remove ledger=off from the target's URL."
+            )
+
+    def _write_journals(self, pieces: Sequence[MoveItem]) -> None:
+        """Store the journals first, because a job may continue as soon as it is published."""
+        placed = (((piece.message, at), entry) for piece in pieces for at, entry in with_offsets(piece.journal))
+        for batch in in_batches(placed, _RECORD_BYTES):
+            self._write([entries.Appended(job.id, job.enqueued, [entry], at) for (job, at), entry in batch])
+            self._producer().confirm_ledger(self._timeout)
+
     def _refuse(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
         """Return the error of each job that cannot be published."""
         refused = {}
         for piece in pieces:
             try:
-                _check_intact(piece.message)
+                self._check_job(piece)
                 is_dead = piece.letter is not None
                 batch = (
                     _dead_letter_batch([piece], self._names) if is_dead else batch_of([piece.message], self._names)

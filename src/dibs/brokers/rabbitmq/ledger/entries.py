@@ -19,6 +19,7 @@ from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE, body_note
 from dibs.model.checkpoints import count_snoozes, read_saved
 from dibs.model.codec import ENCODER
 from dibs.model.headers import CHECKPOINT, FLOW, KEYWORDS, SNOOZE_REASON, SNOOZES, TAGS, user_headers
+from dibs.model.journal import has_journal
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import visible_tags
@@ -87,6 +88,8 @@ class Settled(msgspec.Struct, frozen=True, tag=1, array_like=True):
     is_snooze: bool = False
     #: The job's headers `SNOOZES` and `SNOOZE_REASON` after this outcome. None if it has never snoozed.
     snoozes: tuple[int, str | None] | None = None
+    #: The last entry of the run's journal. Without one: empty if the job has a journal, and otherwise None.
+    journal: bytes | None = None
 
     @property
     def is_final(self) -> bool:
@@ -105,6 +108,19 @@ class Noted(msgspec.Struct, frozen=True, tag=2, array_like=True):
     log: list[str] | None
     #: The job's header `CHECKPOINT`; None: nothing new.
     checkpoint: str | None = None
+
+
+class Appended(msgspec.Struct, frozen=True, tag=11, array_like=True):
+    """A job's journal got entries. See `dibs.model.journal`."""
+
+    id: str
+    #: As in `Settled`.
+    enqueued: int | None
+    entries: list[bytes]
+    #: Where the first one begins, if a move has brought them.
+    offset: int | None = None
+    #: Their run was lost, and has its job back.
+    is_regained: bool = False
 
 
 class Replayed(msgspec.Struct, frozen=True, tag=3, array_like=True):
@@ -300,6 +316,7 @@ Entry = (
     Enqueued
     | Settled
     | Noted
+    | Appended
     | Replayed
     | Dropped
     | Purged
@@ -468,6 +485,7 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedO
         _tags_header(latest) if latest.headers else None,
         type(outcome) is RetryIn and outcome.is_snooze,
         _snoozes(latest) if SNOOZES in latest.headers else None,
+        b"" if message.headers and has_journal(message.headers) else None,
     )
 
 

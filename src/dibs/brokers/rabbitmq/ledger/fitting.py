@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import (
+    Appended,
     Cancel,
     Dropped,
     Enqueued,
@@ -65,11 +66,13 @@ def _fit(listed: Sequence[Entry], limit: int) -> Iterator[bytes]:
         _log.warning("A ledger entry exceeds the server's max_message_size and is dropped. limit=%d", limit)
 
 
-def _shrink(entry: Entry, limit: int) -> list[Entry]:
+def _shrink(entry: Entry, limit: int) -> list[Entry]:  # noqa: PLR0911 -- one case per kind of entry
     """Return smaller entries that replace this one, or none."""
     match entry:
         case Cancel(ids=ids) | Dropped(ids=ids) | Moved(ids=ids) | Replayed(ids=ids) if ids and len(ids) > 1:
             return [replace(entry, ids=ids[: len(ids) // 2]), replace(entry, ids=ids[len(ids) // 2 :])]
+        case Appended(entries=[_, _, *_] as added, offset=None):
+            return [replace(entry, entries=[each]) for each in added]
         case Settled(result=bytes(result)) if len(result) > sum(map(len, entry.log)):
             note = _note("result", len(result), limit)
             _log.warning("%s job=%s", note, entry.id)

@@ -16,7 +16,7 @@ import msgspec
 from dibs.brokers.rabbitmq.ledger.index import merges
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
-from dibs.brokers.tables import queries
+from dibs.brokers.tables import journal, queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import releases
 from dibs.brokers.tables.ledger.reports import TableLedger
@@ -36,6 +36,7 @@ from dibs.ledger.job_info import (
     SelectedJob,
     Status,
 )
+from dibs.ledger.journal_pages import JournalPage, PageRequest
 from dibs.ledger.periods import HOUR
 from dibs.ledger.privacy import conceal_worker, for_operator
 from dibs.ledger.snapshot import MOST_RUNNING, Running, WorkerInfo, reported_tags
@@ -288,6 +289,14 @@ class RabbitLedger(TableLedger):
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
         self.refresh()
         return self._follower().ask(lambda connection: _follow_merges(connection, ids, queries.endings))
+
+    def journal_pages(self, requests: Collection[PageRequest]) -> dict[PageRequest, JournalPage]:
+        self.refresh()
+        return self._follower().ask(
+            lambda connection: journal.read_pages(
+                connection, requests, resolve=lambda ids: merges.resolve(connection, ids), is_index=True
+            )
+        )
 
     def counted_since(self) -> int:
         """Return the time from which the index has counts. See `Ledger.counted_since`."""

@@ -51,7 +51,7 @@ _REST = Backoff(first=60.0, limit=600.0, jitter=False)
 class LedgerRecord:
     """One message to the ledger."""
 
-    __slots__ = ("answers", "body", "number", "on_over")
+    __slots__ = ("answers", "body", "is_void", "is_withdrawn", "number", "on_over")
 
     def __init__(
         self, body: bytes, on_over: Callable[[], object] | None = None, answers: Sequence[Notification] = ()
@@ -62,6 +62,9 @@ class LedgerRecord:
         self.answers = answers
         #: Tells it from the others of this process.
         self.number = 0
+        #: Is asked before each attempt to send it. If it says True, the record is withdrawn.
+        self.is_void: Callable[[], bool] | None = None
+        self.is_withdrawn = False
 
     def release(self) -> None:
         """Call `on_over`, at most once."""
@@ -186,6 +189,11 @@ class LedgerWriter:
             return b""
         if self._is_blocked:
             return b""
+        for record in [each for each in self._waiting if each.is_void is not None and each.is_void()]:
+            self._waiting.remove(record)
+            self._bytes -= len(record.body)
+            record.is_withdrawn = True
+            asyncio.get_running_loop().call_soon(self._notify_waiters)
         if (limit := self._publisher.channel.connection.size_limit) is not None:
             self._waiting = deque(part for record in self._waiting for part in self._fit(record, limit))
         envelopes = []

@@ -144,6 +144,11 @@ class RabbitProducer:
         """Write a record to the ledger, without waiting."""
         self.link.post(self.ledger_writer.write, record)
 
+    def write_confirmed(self, record: LedgerRecord, on_stored: Callable[[], object]) -> None:
+        """Do as `write_record`. Call `on_stored` on the I/O thread when it is stored, or never will be."""
+        self.write_record(record)
+        self.link.post(self.ledger_writer.call_when_told, on_stored)
+
     def notify(self, answer: Notification) -> None:
         """Send a message to a reply queue, without waiting."""
         self.link.post(self._answers.send, [answer])

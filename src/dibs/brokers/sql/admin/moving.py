@@ -22,11 +22,12 @@ from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.job_table import MOVING, WAITING
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS
-from dibs.brokers.tables import queries
+from dibs.brokers.tables import journal, queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import BODY
 from dibs.brokers.tables.states import DEAD, DELAYED, IS_PARKED, READY, RUNNING
 from dibs.errors import BrokerError, HandoverUncertain, UnknownQueue
+from dibs.model.headers import JOURNAL
 from dibs.model.message import Message
 from dibs.text.commands import command
 
@@ -289,7 +290,7 @@ class SqlSink:
 
     def store(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
         """Insert the jobs and their proofs in one transaction."""
-        size = sum(len(piece.message.body) + 512 for piece in pieces)
+        size = sum(len(piece.message.body) + 512 + sum(map(len, piece.journal)) for piece in pieces)
         with self._engine.session() as session:
             try:
                 with transaction(session, self._prefix, size=size, is_enqueue=True) as changing:
@@ -336,6 +337,10 @@ def _try_insert(session: Session, changing: Transaction, pieces: Sequence[MoveIt
     connection.execute("SAVEPOINT arrivals").fetchall()  # an earlier fault must not be taken for one of these jobs
     try:
         changing.insert_arrivals([(piece.message, piece.letter) for piece in pieces])
+        for piece in pieces:
+            if JOURNAL in piece.message.headers:
+                journal.delete(connection, [piece.id])  # of a job with this id that an older version has deleted
+                journal.add(connection, piece.id, piece.journal)
         connection.execute("RELEASE arrivals").fetchall()  # a driver may report a fault only when a result is read
     except session.jobs.faults as fault:
         connection.execute("ROLLBACK TO arrivals")

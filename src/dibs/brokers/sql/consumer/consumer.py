@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from contextlib import AbstractContextManager, suppress
 from operator import itemgetter
 
-from dibs.brokers.faults import Faults
+from dibs.brokers.faults import Faults, OutOfSpace, Rejected
 from dibs.brokers.sql import cancel_requests
 from dibs.brokers.sql.claimed_rows import FREE_JOBS
 from dibs.brokers.sql.consumer.claim import Claimer
@@ -227,10 +227,15 @@ class SqlConsumer:
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
         self._check_caller()
         mine = [(delivery, note) for delivery, note in notes if self._is_mine(delivery)]
-        if saved := [delivery for delivery, note in mine if note.checkpoint is not None]:
+        if appended := [(delivery, note) for delivery, note in mine if note.entries]:
+            self._append(appended)
+        if any(note.checkpoint is not None for _, note in mine):  # an earlier checkpoint lacks the journal's header
+            saved = [delivery for delivery, note in mine if note.checkpoint is not None or note.starts_journal]
             with self._saving(sum(_size_of_save(delivery) for delivery in saved)) as changing:
                 changing.save(saved)
-        if others := [(delivery, note) for delivery, note in mine if note != Note(checkpoint=note.checkpoint)]:
+        if others := [
+            each for each in mine if not each[1].entries and each[1] != Note(checkpoint=each[1].checkpoint)
+        ]:
             with transaction(self._session, self._prefix, size=len(others) * 512) as changing:
                 changing.note(others, self._name)
             for delivery, note in others:
@@ -257,6 +262,16 @@ class SqlConsumer:
             self._check_caller()
             self._recorder.close()
             self._session.close()
+
+    def _append(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
+        try:
+            with self._saving(sum(256 + len(entry) for _, note in notes for entry in note.entries or ())) as changing:
+                changing.append(notes)
+        except OutOfSpace:
+            self._session.free_space(is_idle=True)  # the worker does nothing else until they are stored
+            raise
+        except Rejected as error:  # its caller would drop the notes, and a reader could not tell
+            raise BrokerError(f"The output of running jobs could not be stored. {error}") from error
 
     def _read_wakeups(self) -> None:
         """Make `fileno` unreadable, and read the cancel requests that it has announced."""
@@ -359,4 +374,4 @@ def check_caller(pid: int, *, is_open: bool) -> None:
 
 
 def _size_of_save(delivery: Delivery) -> int:
-    return 512 + len(delivery.message.body) + len(delivery.message.headers[CHECKPOINT])
+    return 512 + len(delivery.message.body) + len(delivery.message.headers.get(CHECKPOINT, ""))

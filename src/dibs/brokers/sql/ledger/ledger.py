@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
-from functools import partial
+from functools import cache, partial
 from typing import TypeVar
 
 import msgspec
@@ -18,12 +18,13 @@ from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.ledger import stack_requests
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, DECLARED_TAGS, read_all
-from dibs.brokers.tables import queries
+from dibs.brokers.tables import journal, queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger.reports import TableLedger
 from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import RUNNING
 from dibs.ledger.job_info import Ending, JobInfo, JobSelection, Page
+from dibs.ledger.journal_pages import JournalPage, PageRequest
 from dibs.ledger.privacy import conceal_worker
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.schedules.live_workers import tags_of
@@ -171,6 +172,19 @@ class SqlLedger(TableLedger):
             jobs = self._resolve(connection, ids)
             found = queries.endings(connection, set(jobs.values()), prefix=self._prefix)
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
+
+    @repeatable
+    def journal_pages(self, requests: Collection[PageRequest]) -> dict[PageRequest, JournalPage]:
+        with self._engine.session() as session, session.read():
+            connection, prefix = session.connection, self._prefix
+            foreign = cache(lambda: self._app_scope.foreign_queues(connection))
+
+            def is_own(queue: str) -> bool:
+                return queue.startswith(prefix) and ("." not in queue[len(prefix) :] or queue not in foreign())
+
+            return journal.read_pages(
+                connection, requests, resolve=partial(merges.resolve, connection), is_own=is_own
+            )
 
     @repeatable
     def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:

@@ -42,7 +42,7 @@ from dibs.brokers.tables.schema import BODY, select_list
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
-from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, now_ms
+from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Delivery, now_ms
 
 _REMOVED = ", ".join(Removed._fields)
 
@@ -90,6 +90,12 @@ _HOLD_RANGE = f"UPDATE dibs_jobs SET state = {RUNNING}, receipt = ?, started = ?
 _RESTART = "UPDATE dibs_jobs SET started = ? WHERE seq = ? AND receipt = ?"
 _SET_HELD_HEADERS = "UPDATE dibs_jobs SET headers = ? WHERE seq = ? AND receipt = ?"
 
+# Served by the primary keys.
+_APPEND = """
+INSERT INTO dibs_journal (job, start, data)
+SELECT id, coalesce((SELECT start + length(data) FROM dibs_journal WHERE job = id ORDER BY start DESC LIMIT 1), 0), ?
+FROM dibs_jobs WHERE seq = ? AND receipt = ?
+"""
 # Served by the primary key.
 _HELD = "SELECT 1 FROM dibs_jobs WHERE seq = ? AND receipt = ?"
 _REMOVE = "DELETE FROM dibs_jobs WHERE seq = ? AND receipt = ?"
@@ -245,6 +251,9 @@ class SqliteJobTable(fast_path.Inserts, JobTable):
 
     def set_held_headers(self, connection: Connection, jobs: Mapping[Receipt, rows.JobRow]) -> None:
         connection.executemany(_SET_HELD_HEADERS, [(row.headers, *receipt) for receipt, row in jobs.items()])
+
+    def append(self, connection: Connection, entries: Sequence[tuple[Delivery, bytes]]) -> None:
+        connection.executemany(_APPEND, [(entry, *delivery.receipt) for delivery, entry in entries])
 
     def find_held(self, connection: Connection, receipts: Collection[Receipt]) -> set[Receipt]:
         return {receipt for receipt in receipts if connection.execute(_HELD, receipt).fetchone()}

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
     from dibs.ledger.error_report import ErrorReport
     from dibs.ledger.forecast import RecentArrivals
+    from dibs.ledger.journal_pages import JournalPage, PageRequest
     from dibs.ledger.periods import Window
     from dibs.ledger.releases import Release
     from dibs.ledger.task_sums import SumsByStart
@@ -68,6 +69,19 @@ class TableLedger(ABC):
     def _audit_prefix(self) -> str | None:
         """Return the prefix whose actions the audit shows, or None for all."""
         return self._prefix
+
+    @abstractmethod
+    def journal_pages(self, requests: Collection[PageRequest]) -> dict[PageRequest, JournalPage]:
+        """See `Ledger.journal_pages`."""
+
+    def journal(self, id: str) -> list[bytes]:  # noqa: A002 -- the word of the API
+        entries: list[bytes] = []
+        offset = 0
+        while (page := self.journal_pages([(id, offset)]).get((id, offset))) is not None and page.entries:
+            entries += [data for _, data in page.entries]
+            if (offset := page.entries[-1][0] + len(entries[-1])) >= page.size_bytes:
+                break
+        return entries
 
     def unfinished(self, selection: JobSelection) -> Matches:
         from dibs.brokers.tables.ledger.unfinished import read  # noqa: PLC0415

@@ -18,7 +18,7 @@ from dibs.ledger.job_info import Note
 from dibs.model.checkpoints import SURVIVAL
 from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.alarms import Alarm, Alarms
-from dibs.worker.frames import ProgressFrame, SaveRequest
+from dibs.worker.frames import Frame, ProgressFrame, SaveRequest
 
 #: The fewest seconds between two frames of one run.
 _SEND_INTERVAL = 0.1
@@ -39,10 +39,13 @@ _SHORTEST, _LONGEST, _SHARE = 0.0001, 0.02, 0.1
 
 
 class SaveSender:
-    """Thread-safe. Only `add` may be interrupted."""
+    """Thread-safe. Only `add` may be interrupted. `send` passes on a frame, after the items that precede its save."""
 
-    def __init__(self, link: SupervisorLink, alarms: Alarms, number: int, *, is_in_doubt: bool = False) -> None:
+    def __init__(
+        self, link: SupervisorLink, alarms: Alarms, number: int, send: Callable[[Frame], None], *, is_in_doubt: bool
+    ) -> None:
         self._link = link
+        self._send = send
         self._alarms = alarms
         self._number = number
         #: Returns the unsent header. `pop` is atomic, so no save is lost.
@@ -87,7 +90,7 @@ class SaveSender:
             if self._unsent:
                 self._send_due = time.monotonic() + _SEND_INTERVAL
                 header = self._unsent.pop()
-                self._link.send(ProgressFrame(self._number, Note(checkpoint=header())))
+                self._send(ProgressFrame(self._number, Note(checkpoint=header())))
                 if self._must_repeat:
                     self._must_repeat = False
                     with suppress(RuntimeError):  # no thread is available
@@ -103,7 +106,7 @@ class SaveSender:
     def request(self, serial: int, header: Callable[[], str]) -> None:
         """Send a save now, and ask for an answer when it is stored."""
         with self._sending:
-            self._link.send(SaveRequest(self._number, serial, header()))
+            self._send(SaveRequest(self._number, serial, header()))
 
     def _repeat(self, header: Callable[[], str]) -> None:
         self._unsent.append(header)

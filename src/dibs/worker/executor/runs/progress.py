@@ -17,6 +17,7 @@ from dibs.system.forks import PID, PerProcess
 from dibs.text.logformat import one_line
 from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.alarms import Alarms
+from dibs.worker.executor.runs.journals import JournalSender
 from dibs.worker.frames import ProgressFrame
 
 #: The minimum seconds between two batches.
@@ -79,18 +80,19 @@ class ProgressSender:
     def __init__(self, link: SupervisorLink, alarms: Alarms) -> None:
         self._link = link
         self.alarms = alarms
+        self.journals = JournalSender(link, alarms)
         self._changed: set[Notes] = set()
         self._is_planned = False
         self._last_sent = 0.0
-        #: Held while a thread creates a run's `Notes` or `SaveSender`.
+        #: Held while a thread creates a run's `Notes`, `SaveSender` or `JournalWriter`.
         self.opening = PerProcess(allocate_lock)
         #: The tasks for which the warning about waiting for other jobs has been logged.
         self.waiting: set[str] = set()
-        self._pid = PID.get()
+        self.pid = PID.get()
 
     def has(self, notes: Notes) -> bool:
         """Return whether `add` is unnecessary: the run is already in the next batch, or this is a forked child."""
-        return notes in self._changed or PID.get() != self._pid
+        return notes in self._changed or PID.get() != self.pid
 
     def add(self, notes: Notes) -> None:
         """Add a run's updates to the next batch."""

@@ -34,11 +34,13 @@ from dibs.worker.executor.runs.alarms import Alarm, Alarms
 from dibs.worker.executor.runs.checkpoints import SaveSender, SaveWait
 from dibs.worker.executor.runs.explanations import explain_busy_loop, explain_debugger, explain_thread
 from dibs.worker.executor.runs.progress import Notes, ProgressSender
-from dibs.worker.frames import Overdue, ProgressFrame, RecycleRequest
+from dibs.worker.frames import Frame, Overdue, ProgressFrame, RecycleRequest
 from dibs.worker.options import INTERRUPT_TIMEOUT
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
+
+    from dibs.model.journal_writer import JournalWriter
 
 #: Seconds that an interrupt waits for a call of dibs, which may be waiting for the broker. The job then still has
 #: time to end before its executor is killed.
@@ -68,6 +70,8 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
     _saves: SaveSender | None = None
     _save_wait: SaveWait | None = None
     is_interrupted_at_save: bool = False
+    journal: JournalWriter | None = None
+    _has_ended: bool = False
 
     def __repr__(self) -> str:
         """Leave out the arguments, because an error tracker may report local variables."""
@@ -77,6 +81,11 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
     def keeps_log(self) -> bool:
         """Whether the run's log lines are stored."""
         return not self._message.is_private
+
+    @property
+    def has_ledger(self) -> bool:
+        """Whether the broker can store a journal."""
+        return self._link.has_ledger
 
     @property
     def is_stopped(self) -> bool:
@@ -140,6 +149,22 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
                 saves.attend()
         return self._link.must_interrupt or self._number in self._link.lost
 
+    def open_journal(self, message: Message, lengths: Mapping[str, int]) -> JournalWriter:
+        """Return the run's journal. Its first entry leaves with the first items, or at the end of the run."""
+        from dibs.model.journal_writer import JournalWriter  # noqa: PLC0415 -- most jobs have no journal
+
+        with self._masked(), self._sender.opening.get():
+            if self.journal is None:
+                self.journal = JournalWriter(message, lengths, self._sender.pid)
+                self.journal.is_closed = self._has_ended
+            return self.journal
+
+    def send_journal(self) -> None:
+        """Add the journal to the next batch."""
+        if self.journal is not None and self._number not in self._sender.journals.changed:
+            with self._masked():
+                self._sender.journals.add(self._number, self.journal)
+
     def progress(self, done: float, total: float | None, note: str) -> None:
         """Record the job's progress."""
         notes = self._notes or self._open_notes()
@@ -163,7 +188,11 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
         self._schedule(notes)
 
     def lines(self) -> list[str]:
-        """Return the last log lines of the finished run, and send its latest checkpoints and progress."""
+        """Return the last log lines of the finished run, and send its latest entries, checkpoints and progress."""
+        self._has_ended = True
+        if self.journal is not None:
+            self.journal.is_closed = True
+            self._send_after_journal()
         if self._saves is not None:
             self._saves.end()
             if self._save_wait is not None:
@@ -174,6 +203,12 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
         if (progress := self._sender.end(notes)) is not None:
             self._link.send(ProgressFrame(self._number, Note(progress)))
         return notes.lines
+
+    def _send_after_journal(self, *frames: Frame) -> None:
+        if self.journal is not None:
+            self._sender.journals.send([(self._number, self.journal)])
+        if frames:
+            self._link.send(*frames)
 
     def _unblock(self) -> None:
         """End the run's present blocking calls soon. Call this directly before the run is interrupted."""
@@ -192,7 +227,9 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
                 if follows_death(self._message):
                     self._save_wait = SaveWait(self._link, self._number, self._timeout, self._message.crashes)
                 is_in_doubt = read_saved(self._message.headers).is_in_doubt
-                self._saves = SaveSender(self._link, self._sender.alarms, self._number, is_in_doubt=is_in_doubt)
+                self._saves = SaveSender(
+                    self._link, self._sender.alarms, self._number, self._send_after_journal, is_in_doubt=is_in_doubt
+                )
             return self._saves
 
     def _schedule(self, notes: Notes) -> None:

@@ -14,6 +14,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from dibs.brokers.batches import parts_of
+from dibs.ledger.job_info import Note, note_entries
 from dibs.model.checkpoints import with_checkpoint
 from dibs.model.headers import CHECKPOINT
 from dibs.model.message import Delivery, now_ms
@@ -171,6 +172,13 @@ class ExecutorHandle:
         held = self.running[number]
         self.running[number] = held = replace(held, message=with_checkpoint(held.message, header))
         return held
+
+    def keep_entries(self, number: int, entries: list[bytes]) -> tuple[Delivery, Note]:
+        """Return the note for a run's next entries. From the first on, every outcome has the journal's header."""
+        delivery, note = note_entries(self.running[number], entries)
+        if note.starts_journal:
+            self.running[number] = delivery
+        return delivery, note
 
     def keep_start_mark(self, number: int) -> None:
         """Give a run's delivery the start mark that the broker has, so that the job is buried if the run is lost."""

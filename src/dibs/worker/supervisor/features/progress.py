@@ -1,4 +1,7 @@
-"""Passes the progress, logs and checkpoints of running jobs to the broker, in batches, at most twice a second."""
+"""Passes the progress, logs and checkpoints of running jobs to the broker, in batches, at most twice a second.
+
+The entries of their journals go to `BrokerClient.append` at once.
+"""
 
 from __future__ import annotations
 
@@ -37,6 +40,12 @@ class NoteCollector:
         """Accept a note from an executor."""
         if (delivery := executor.running.get(number)) is None:
             return  # the note arrived late
+        if note.entries:
+            delivery, note = executor.keep_entries(number, note.entries)
+            self._client.append(delivery, note)
+            if number in self._unstored:  # a checkpoint is stored with all headers of its delivery
+                self._unstored[number] = delivery, self._unstored[number][1]
+            return
         self.runs.add(number)
         self.has_notes = True
         if note.progress is not None:

@@ -101,7 +101,7 @@ class GatedConsumer(RabbitConsumer):
 
     def timeout(self) -> float | None:
         """Return a short timeout while room is reserved for jobs that may never arrive."""
-        return PICKUP_TIMEOUT if self._is_reserving else None
+        return PICKUP_TIMEOUT if self._is_reserving else super().timeout()
 
     def receive(self, limit: int) -> list[Delivery]:
         """Return at most `limit` deliveries of both kinds. See `Consumer.receive`."""

@@ -20,6 +20,7 @@ from typing import assert_never
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import (
     Acted,
+    Appended,
     Awaiting,
     Began,
     Cancel,
@@ -44,7 +45,7 @@ from dibs.brokers.rabbitmq.ledger.entries import (
     is_earlier,
 )
 from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
-from dibs.brokers.rabbitmq.ledger.index import index_file, merges, rows, statistics
+from dibs.brokers.rabbitmq.ledger.index import index_file, journals, merges, rows, statistics
 from dibs.brokers.rabbitmq.ledger.index.rows import COLUMNS
 from dibs.brokers.tables import pruning, schema, tags
 from dibs.brokers.tables.ledger import audit, releases
@@ -167,7 +168,7 @@ class Index:
         self._connection.execute("PRAGMA journal_mode = WAL")
         with self._transaction():
             schema.create(self._connection)
-            for statement in (*_TABLES, *merges.TABLES):
+            for statement in (*_TABLES, *merges.TABLES, *journals.TABLES):
                 self._connection.execute(statement)
             self._connection.execute(
                 "INSERT INTO dibs_index VALUES (?, ?, 0, NULL, NULL)", (index_file.VERSION, self._stream)
@@ -245,6 +246,7 @@ class Index:
             place = self._connection.execute("SELECT next FROM dibs_index").fetchone()
             if place != (self.next,) or not self._is_in_place():
                 raise Overtaken
+            journals.apply(self._connection, decoded)
             self._add(decoded, now)
             if actions := [entry.record for entry in decoded if type(entry) is Acted]:
                 audit.store(self._connection, audit.decode(actions))
@@ -284,8 +286,8 @@ class Index:
                     wide[entry.queue, "purged"] = None
                 case Cancel() | QueuePause() | LimitSet() | RateSet() | TaskPause() | InUse() | Reconciled():
                     pass  # belongs to the other stream
-                case Moved() | Acted():
-                    pass  # each moved job has its own `Enqueued`, and an action changes no job
+                case Moved() | Acted() | Appended():
+                    pass  # each moved job has its own `Enqueued`, and the others change no job
                 case _:
                     assert_never(entry)
         by_job = [(job_id, entry) for job_id, entry in by_job if "\0" not in job_id]  # SQLite's JSON can't carry it
@@ -373,6 +375,9 @@ class Index:
             self._has_beside = True
         gone = {job_id for job_id, number, _ in beside if number is not None}
         self._store_tags(jobs, gone)
+        # A job that looks purged may be running, and one without a queue may not be recorded yet.
+        over = [job.id for job in jobs if job.id in gone and (job.dropped or job.outcomes.state != READY)]
+        journals.delete(self._connection, over)
         if noted or deleted:
             self._store_lives(noted, gone)
 
@@ -434,6 +439,7 @@ class Index:
         ids = [job_id for (job_id,) in self._connection.execute(_OVER, (now, most))]
         for start in range(0, len(ids), _CHUNK):
             self._store(self._load(ids[start : start + _CHUNK]).values(), now)
+        journals.forget(self._connection, self._gone - _MOST_GONE)
         merges.forget(self._connection, self._gone - _MOST_GONE)
         self._connection.execute(_FORGET_GONE, (self._gone - _MOST_GONE,))
 

@@ -7,7 +7,8 @@ import contextlib
 import logging
 import math
 import time
-from collections.abc import Callable, Container, Coroutine, Sequence
+from collections.abc import Callable, Container, Coroutine, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -18,6 +19,7 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Noted
 from dibs.brokers.rabbitmq.queues.consumer.checkpoints import HeldCheckpoints
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage, Replacement, replacement_of
+from dibs.brokers.rabbitmq.queues.consumer.journals import HeldJournals
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.consumer.start_marks import HeldStartMarks
 from dibs.brokers.rabbitmq.queues.topology import Names
@@ -39,6 +41,8 @@ _log = logging.getLogger("dibs.rabbitmq")
 _GIVE_BACK_TIMEOUT = 3.0
 #: Seconds between checks for pending outcomes while closing, and the shortest wait for them.
 _CHECK_INTERVAL, _LAST_MOMENT = 0.25, 1.0
+#: Seconds between checks for the confirms of journals while closing.
+_JOURNAL_INTERVAL = 0.005
 
 
 class RabbitConsumer:
@@ -68,6 +72,7 @@ class RabbitConsumer:
         self._mailbox = receiver.mailbox
         self._checkpoints = HeldCheckpoints(receiver)
         self._marks = HeldStartMarks(receiver)
+        self._journals = HeldJournals(receiver)
         #: See `Consumer.faults`.
         self.faults = receiver.mailbox.faults
         if receiver.presence is not None:
@@ -94,8 +99,8 @@ class RabbitConsumer:
         """Do nothing: no call waits for the server."""
 
     def flush(self) -> bool:
-        """Return False while a lost worker's job is on its way back. `run_in_background` changes nothing."""
-        return time.monotonic() >= self._receiver.awaited_until
+        """Return False while an outcome waits for its journal, or a lost worker's job is on its way back."""
+        return self._journals.timeout is None and time.monotonic() >= self._receiver.awaited_until
 
     def schedule(self, member: Registration) -> Scheduler:
         return self._start_scheduler(member)
@@ -104,13 +109,15 @@ class RabbitConsumer:
         return self._mailbox.read_end
 
     def timeout(self) -> float | None:
-        """Return None: the I/O thread keeps the time."""
-        return None
+        """Return None, unless an outcome waits for its journal. The I/O thread keeps all other times."""
+        return self._journals.timeout if self._journals.runs else None
 
     def receive(self, limit: int) -> list[Delivery]:
         self._check_process()
         checkpoints = self._checkpoints
         received = self._take(max(0, limit - len(checkpoints.loading)))
+        if self._journals.runs:  # after the call that consumes the wake-up
+            self._advance_journals()
         for delivery in received:
             if CHECKPOINT in delivery.message.headers:
                 received = checkpoints.admit(received)
@@ -138,6 +145,11 @@ class RabbitConsumer:
                 self._mailbox.wake()  # the worker must report its room again
         return loaded + received
 
+    def _advance_journals(self, *, gives_up: bool = False) -> None:
+        if ended := self._journals.advance(gives_up=gives_up):
+            with contextlib.suppress(ReceiptLost):  # the server has requeued those
+                self.settle(ended)
+
     def _release(self, deliveries: Sequence[Delivery]) -> None:
         with contextlib.suppress(ReceiptLost):  # the server has requeued those
             self.settle([(delivery, Released()) for delivery in deliveries])
@@ -153,6 +165,10 @@ class RabbitConsumer:
         lose it. The outcome of a lost delivery is kept until the job returns to this worker.
         """
         self._check_process()
+        last_entries: dict[HeldMessage, bytes | None] = {}
+        if self._journals.runs:
+            outcomes = [each for each in outcomes if not self._journals.hold_back(*each)]
+            last_entries = {each.receipt: self._journals.close(each.receipt) for each, _ in outcomes}
         held: list[tuple[HeldMessage, Message, Outcome]] = []
         interrupted: set[HeldMessage] = set()
         refused: list[Delivery] = []
@@ -175,14 +191,17 @@ class RabbitConsumer:
             else:
                 refused.append(delivery)
         if lost_runs:  # their outcomes are never recorded if another worker gets the jobs
-            self.note(lost_runs)
+            self._note(lost_runs, may_wait=False)
         if held:
-            self._settle(held, interrupted)
+            self._settle(held, interrupted, last_entries)
         if refused:
             raise ReceiptLost(refused)
 
     def _settle(
-        self, held: Sequence[tuple[HeldMessage, Message, Outcome]], interrupted: Container[HeldMessage]
+        self,
+        held: Sequence[tuple[HeldMessage, Message, Outcome]],
+        interrupted: Container[HeldMessage],
+        last_entries: Mapping[HeldMessage, bytes | None],
     ) -> None:
         """A job in `interrupted` stopped at a checkpoint. It is published like a retry, but has no outcome entry."""
         now = now_ms()
@@ -195,6 +214,8 @@ class RabbitConsumer:
                 continue
             if self._has_ledger and hold not in interrupted:
                 hold.entry = entries.ended(message, outcome, self._worker, now)
+                if last_entries and (last := last_entries[hold]) is not None:
+                    hold.entry = msgspec.structs.replace(hold.entry, journal=last)
                 if message.properties:
                     hold.reply_to = self._names.reply_queue(message.properties.get("reply_to"))
             is_simply_done = type(outcome) is Done and FLOW not in message.headers
@@ -250,11 +271,22 @@ class RabbitConsumer:
         return () if presence is None else presence.take_stack_requests()
 
     def note(self, notes: Sequence[tuple[Delivery, Note]]) -> None:
-        """Store the checkpoints of running jobs, and write their progress to the ledger. See `Consumer.note`."""
+        """Store the checkpoints of running jobs, and write the rest to the ledger. See `Consumer.note`."""
         self._check_process()
+        self._note(notes, may_wait=True)
+        if self._journals.runs:
+            self._advance_journals()
+
+    def _note(self, notes: Sequence[tuple[Delivery, Note]], *, may_wait: bool) -> None:
         now, written = now_ms(), list[Noted | Interrupted]()
         for delivery, note in notes:
-            header = None if note.checkpoint is None else self._checkpoints.note(delivery, note.checkpoint)
+            header, hold = None, delivery.receipt
+            if note.entries and self._has_ledger:
+                self._journals.add(delivery, note.entries)
+            if note.checkpoint is not None:
+                later = partial(self._note, [(delivery, Note(checkpoint=note.checkpoint))], may_wait=False)
+                if not (may_wait and self._journals.postpone(hold, "note", later)):
+                    header = self._checkpoints.note(delivery, note.checkpoint)
             if note.interrupted is not None:
                 written.append(entries.interrupted(delivery.message, note.interrupted, self._worker, now))
             if header is not None or note.progress is not None or note.log is not None:
@@ -265,7 +297,16 @@ class RabbitConsumer:
     def save(self, delivery: Delivery) -> concurrent.futures.Future[None]:
         """Store a running job's checkpoints, also in its first seconds. See `Consumer.save`."""
         self._check_process()
-        return self._checkpoints.save(delivery)
+        stored: concurrent.futures.Future[None] = concurrent.futures.Future()
+
+        def on_stored(_: object) -> None:
+            stored.set_result(None)
+            self._mailbox.wake()
+
+        def save() -> None:
+            self._checkpoints.save(delivery).add_done_callback(on_stored)
+
+        return stored if self._journals.postpone(delivery.receipt, "save", save) else self._checkpoints.save(delivery)
 
     def show(self, snapshot: WorkerInfo) -> None:
         self._receiver.show(snapshot)
@@ -280,10 +321,23 @@ class RabbitConsumer:
             return
         try:
             if self._receiver.link.is_alive:
+                self._store_journals(timeout)
                 self._release(self._checkpoints.take_unsettled())
         finally:
             self._disconnect(timeout)
         self._checkpoints.close(timeout)
+
+    def _store_journals(self, timeout: Callable[[], float] | None) -> None:
+        """Wait for the entries as `_finish` waits for outcomes, and settle the jobs that have waited for them."""
+        began = time.monotonic()
+        while self._journals.is_storing and self._seconds_left(began, timeout) > 0:
+            time.sleep(_JOURNAL_INTERVAL)
+            self._advance_journals()
+        self._advance_journals(gives_up=True)
+
+    def _seconds_left(self, began: float, timeout: Callable[[], float] | None) -> float:
+        waited = time.monotonic() - began
+        return min(self._timeout, max(_LAST_MOMENT, waited + (timeout() if timeout else math.inf))) - waited
 
     def _disconnect(self, timeout: Callable[[], float] | None) -> None:
         self.is_closed = True
@@ -304,9 +358,7 @@ class RabbitConsumer:
         """Wait until pending outcomes are stored. During an alarm the server accepts none."""
         began = time.monotonic()
         while not storing.done():
-            waited = time.monotonic() - began
-            left = min(self._timeout, max(_LAST_MOMENT, waited + (timeout() if timeout else math.inf))) - waited
-            if left <= 0:
+            if (left := self._seconds_left(began, timeout)) <= 0:
                 storing.cancel()
                 _log.warning("Outcomes could not be stored in time; their jobs run again.")
                 return

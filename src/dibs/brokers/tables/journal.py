@@ -1,0 +1,111 @@
+"""Reads and deletes the journals of jobs (`dibs_journal`), and stores moved ones. Begins no transaction.
+
+`dibs.model.journal` explains the entries. `JobTable.append` stores those of running jobs.
+"""
+# ruff: noqa: S608 -- built from constants
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Literal
+
+from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, STALLED
+from dibs.ledger.journal_pages import PAGE_BYTES, JournalPage, PageRequest
+from dibs.model.headers import JOURNAL
+from dibs.model.journal import with_offsets
+
+#: The entries of a job without the header are those of an earlier job with its id, which an older version deleted.
+HAS_HEADER = f"""coalesce(headers, '') LIKE '%"{JOURNAL}":%'"""
+#: The offset at which the journal of `id` ends.
+_END = "coalesce((SELECT start + length(data) FROM dibs_journal WHERE job = id ORDER BY start DESC LIMIT 1), 0)"
+WANTED = """
+SELECT key AS place, json_extract(value, '$[0]') AS asked, json_extract(value, '$[1]') AS seen FROM json_each(?1)
+"""
+JOB = f"JOIN (SELECT id, queue, task, state, due, (?2 = 1 OR {HAS_HEADER}) AS counts FROM dibs_jobs) ON id = asked"
+ENTRIES = f"LEFT JOIN dibs_journal ON counts AND job = id AND start >= seen AND start < seen + {PAGE_BYTES}"
+# Served by the index of the ids, and by the primary key. As one statement, it needs no snapshot.
+PAGES = f"""
+SELECT place, id, queue, task, CASE WHEN state = {DELAYED} AND due = {STALLED} THEN {DEAD} ELSE state END,
+       CASE WHEN counts THEN {_END} ELSE 0 END, start, data
+FROM ({WANTED}) AS wanted CROSS {JOB} {ENTRIES}
+"""
+_ADD = "INSERT INTO dibs_journal (job, start, data) VALUES (?, ?, ?) ON CONFLICT DO NOTHING"
+# Served by the primary key, and the next two also by the index of the ids.
+_DELETE = "DELETE FROM dibs_journal WHERE job IN (SELECT value FROM json_each(?))"
+DELETE_VOID = f"{_DELETE} AND NOT coalesce((SELECT {HAS_HEADER} FROM dibs_jobs WHERE id = job), false)"
+_IS_ORPHAN = "(SELECT 1 FROM dibs_jobs WHERE id = job) IS NULL"
+DELETE_ORPHANS = f"{_DELETE} AND {_IS_ORPHAN}"
+# Served by dibs_journal_first.
+NEXT_JOBS = f"SELECT job, {_IS_ORPHAN} FROM dibs_journal WHERE start = 0 AND job > ? ORDER BY job LIMIT ?"
+
+_ENDS: Mapping[int, Literal["done", "dead", "cancelled"]] = {DONE: "done", DEAD: "dead", CANCELLED: "cancelled"}
+
+
+def read_pages(
+    connection: Connection,
+    requests: Collection[PageRequest],
+    *,
+    resolve: Callable[[Collection[str]], Mapping[str, str]],
+    is_own: Callable[[str], bool] = lambda _: True,
+    is_index: bool = False,
+) -> dict[PageRequest, JournalPage]:
+    """Do as `Ledger.journal_pages`.
+
+    Args:
+        connection: to the tables.
+        requests: without duplicates.
+        resolve: returns the jobs of merged calls.
+        is_own: tells whether a queue with this stored name belongs to the app.
+        is_index: the tables are RabbitMQ's index, whose jobs lack the header.
+    """
+
+    def read(wanted: list[PageRequest]) -> dict[PageRequest, JournalPage]:
+        pages: dict[PageRequest, JournalPage] = {}
+        rows = connection.execute(PAGES, (json.dumps(wanted), int(is_index))).fetchall()
+        for place, job, queue, task, state, size_bytes, start, data in rows:
+            if (page := pages.get(wanted[place])) is None:
+                if not is_own(queue):
+                    continue
+                page = JournalPage(job=job, task=task, end=_ENDS.get(state), size_bytes=size_bytes, entries=[])
+                pages[wanted[place]] = page
+            if start is not None:
+                page.entries.append((start, bytes(data)))
+        for page in pages.values():
+            page.entries.sort()
+        return pages
+
+    pages = read(list(requests))
+    if missing := [each for each in requests if each not in pages]:
+        jobs = resolve({asked for asked, _ in missing})
+        merged = {(asked, seen): (jobs[asked], seen) for asked, seen in missing if jobs.get(asked, asked) != asked}
+        found = read(list(set(merged.values()))) if merged else {}
+        pages |= {request: found[resolved] for request, resolved in merged.items() if resolved in found}
+    return pages
+
+
+def add(connection: Connection, job_id: str, entries: Iterable[bytes], offset: int = 0) -> None:
+    """Store entries from this offset on, unless it has them already."""
+    connection.executemany(_ADD, [(job_id, *each) for each in with_offsets(entries, offset)])
+
+
+def delete(connection: Connection, ids: Collection[str]) -> None:
+    """Delete the journals of these jobs."""
+    connection.execute(_DELETE, (json.dumps(list(ids)),))
+
+
+def delete_void(connection: Connection, ids: Collection[str]) -> None:
+    """Do as `delete` for those of the jobs that lack the header."""
+    connection.execute(DELETE_VOID, (json.dumps(list(ids)),))
+
+
+def find_orphans(connection: Connection, after: str, most: int) -> tuple[list[str], str]:
+    """Check the next `most` journals. Return the ids of those without a job, and the next `after`: "" at the end."""
+    rows = connection.execute(NEXT_JOBS, (after, most)).fetchall()
+    return [job_id for job_id, is_orphan in rows if is_orphan], rows[-1][0] if len(rows) == most else ""
+
+
+def delete_orphans(connection: Connection, ids: Collection[str]) -> None:
+    """Do as `delete`, unless a job has the id again."""
+    connection.execute(DELETE_ORPHANS, (json.dumps(list(ids)),))

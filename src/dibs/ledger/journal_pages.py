@@ -1,0 +1,31 @@
+"""The values with which a ledger answers the readers of journals. See `dibs.model.journal`."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+import msgspec
+
+from dibs.errors import DibsError
+
+#: A page has the entries that begin within so many bytes.
+PAGE_BYTES = 512 * 1024
+
+#: A job's id, and the offset of the first entry that is wanted.
+PageRequest = tuple[str, int]
+
+
+class JournalPage(msgspec.Struct, frozen=True, kw_only=True):
+    """A part of a job's journal, and the job's state at the same moment."""
+
+    #: It differs from the requested id if that belongs to a merged call.
+    job: str
+    task: str | None
+    #: How the job has ended. None if it may still run.
+    end: Literal["done", "dead", "cancelled"] | None
+    #: The offset at which the journal ends.
+    size_bytes: int
+    #: Each entry with its offset.
+    entries: list[tuple[int, bytes]]
+    #: Why waiting for more is useless. Only a sandbox knows that.
+    hindrance: DibsError | None = None

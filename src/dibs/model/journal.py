@@ -1,0 +1,149 @@
+"""A job's journal: a list of entries that only grows, and is deleted with its job. No I/O.
+
+    Opened(run=7, serial=0)   Written(7, 1, "text", 0, […])   Opened(run=9, serial=0)   Written(9, 1, "text", 0, […])
+
+A run begins with `Opened`, and numbers its entries. A broker stores each one as bytes, at the offset at which the one
+before it ends. It may store an entry twice, and on RabbitMQ after those of a later run. `Sequencer` sorts that out.
+
+A job that has a journal has the header `JOURNAL`, so no other job pays for one. Its value is the size of the earlier
+runs' entries. On RabbitMQ, a job lacks the header if its worker has died.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from dibs.model.checkpoints import read_saved
+from dibs.model.headers import CHECKPOINT, JOURNAL
+from dibs.model.message import Message
+
+#: The most bytes of JSON in an item of a stream, and the most bytes in a journal.
+ITEM_BYTES, JOURNAL_BYTES = 1024 * 1024, 64 * 1024 * 1024
+
+_T = TypeVar("_T")
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The fields with which every kind of entry begins, also a kind of a later version."""
+
+    #: A random number.
+    run: int
+    #: Counts the entries of the run, from 0.
+    serial: int
+
+
+class Opened(Entry, frozen=True, tag=0):
+    """A run begins to write."""
+
+    #: The number of items that it keeps of each stream: those before its checkpoint.
+    lengths: dict[str, int]
+
+
+class Written(Entry, frozen=True, tag=1):
+    """From `start` on, a stream has these items."""
+
+    stream: str
+    start: int
+    #: The JSON of each.
+    items: list[bytes]
+
+
+class Closed(Entry, frozen=True, tag=2):
+    """This run has ended its job. Only RabbitMQ needs it, where an outcome may outlast the entries before it."""
+
+
+class _Unknown(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    kind: int
+    run: int
+    serial: int
+
+
+encode = msgspec.msgpack.Encoder().encode
+_KNOWN = msgspec.msgpack.Decoder(Opened | Written | Closed)
+_ANY = msgspec.msgpack.Decoder(_Unknown)
+
+
+def decode(data: bytes) -> Entry | None:
+    """Return an entry, or None if the bytes are not one."""
+    with suppress(msgspec.DecodeError):
+        entry: Entry = _KNOWN.decode(data)
+        return entry
+    return decode_head(data)
+
+
+def decode_head(data: bytes) -> Entry | None:
+    """Do as `decode`, but return only the run and the serial."""
+    try:
+        head = _ANY.decode(data)
+    except msgspec.DecodeError:
+        return None
+    return Entry(head.run, head.serial)
+
+
+def with_offsets(entries: Iterable[bytes], offset: int = 0) -> Iterator[tuple[int, bytes]]:
+    """Yield each entry with its offset, given that of the first."""
+    for entry in entries:
+        yield offset, entry
+        offset += len(entry)
+
+
+def in_batches(parts: Iterable[tuple[_T, bytes]], most_bytes: int) -> Iterator[list[tuple[_T, bytes]]]:
+    """Split values with their bytes into lists. A list gets no further one once it has `most_bytes`."""
+    batch: list[tuple[_T, bytes]] = []
+    size_bytes = 0
+    for part in parts:
+        batch.append(part)
+        size_bytes += len(part[1])
+        if size_bytes >= most_bytes:
+            yield batch
+            batch, size_bytes = [], 0
+    if batch:
+        yield batch
+
+
+class Sequencer:
+    """Selects the entries that count: each one of the run that was opened last, once."""
+
+    def __init__(self) -> None:
+        self._run: int | None = None
+        self._next = 0
+        #: Entries are missing. A run that needs nothing of the earlier ones clears it.
+        self.has_gap = False
+
+    def admit(self, data: bytes) -> Entry | None:
+        """Return the journal's next entry, or None if it does not count."""
+        entry = decode(data)
+        if isinstance(entry, Opened) and entry.run != self._run:
+            self._run, self._next = entry.run, 0
+            self.has_gap &= bool(entry.lengths)
+        if entry is None or self._run is None:
+            self.has_gap = True
+        elif entry.run != self._run:
+            self.has_gap |= isinstance(entry, Closed)
+        elif entry.serial > self._next:
+            self.has_gap = True
+        elif entry.serial == self._next and not isinstance(entry, Closed):
+            self._next += 1
+            return None if self.has_gap else entry
+        return None
+
+
+def has_journal(headers: Mapping[str, Any]) -> bool:
+    """Tell whether a job's headers show that a run has written entries."""
+    return JOURNAL in headers or (CHECKPOINT in headers and bool(read_saved(headers).written))
+
+
+def read_size(headers: Mapping[str, Any]) -> int:
+    """Return the bytes that a job's earlier runs have written. A run whose worker has died may be missing."""
+    size = headers.get(JOURNAL)
+    return size if type(size) is int and 0 < size < 2**53 else 0
+
+
+def with_journal(message: Message, size_bytes: int = 0) -> Message:
+    """Return the message with the header `JOURNAL`."""
+    return replace(message, headers={**message.headers, JOURNAL: size_bytes})

@@ -1,0 +1,62 @@
+"""Sends the new entries of all runs' journals to the supervisor: the first at once, and then 20 times a second."""
+
+from __future__ import annotations
+
+import time
+from _thread import allocate_lock  # bound before gevent can patch it
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from dibs.ledger.job_info import Note
+from dibs.worker.executor.ipc import SupervisorLink
+from dibs.worker.executor.runs.alarms import Alarms
+from dibs.worker.frames import ProgressFrame
+
+if TYPE_CHECKING:
+    from dibs.model.journal_writer import JournalWriter
+
+#: The fewest seconds between two batches.
+_INTERVAL = 0.05
+
+
+class JournalSender:
+    """Thread-safe. Its callers defer interrupts."""
+
+    def __init__(self, link: SupervisorLink, alarms: Alarms) -> None:
+        self._link = link
+        self._alarms = alarms
+        #: The journals of the next batch, by run number.
+        self.changed: dict[int, JournalWriter] = {}
+        #: Keeps the entries of a run in their order.
+        self._sending = allocate_lock()
+        self._is_planned = False
+        self._last_sent = 0.0
+
+    def add(self, number: int, journal: JournalWriter) -> None:
+        """Send a run's entries with the next batch."""
+        self.changed[number] = journal
+        if not self._is_planned:
+            try:
+                self._is_planned = True
+                self._alarms.set(max(0.0, self._last_sent + _INTERVAL - time.monotonic()), self._ring)
+            except BaseException:  # the other runs would wait for this batch for ever
+                self._is_planned = False
+                self.changed.pop(number, None)
+                raise
+
+    def send(self, journals: Iterable[tuple[int, JournalWriter]]) -> None:
+        """Send the entries of these runs now."""
+        with self._sending:
+            taken = [(number, journal.take()) for number, journal in journals]
+            if frames := [ProgressFrame(number, Note(entries=entries)) for number, entries in taken if entries]:
+                self._link.send(*frames)
+
+    def _ring(self) -> None:
+        self._is_planned = False  # first, so that any later write plans another batch
+        self._last_sent = time.monotonic()
+        changed = []
+        with suppress(KeyError):
+            for _ in range(len(self.changed)):
+                changed.append(self.changed.popitem())  # noqa: PERF401 -- a failed `add` may have removed one
+        self.send(changed)
