@@ -88,6 +88,14 @@ def test_the_last_run_counts_however_the_one_before_has_ended(app, consumer, end
     assert read(app.job("j")) == list(words)
 
 
+def test_a_worker_can_run_one_delivery_again_after_the_death_of_its_executor(app, consumer):
+    first = start(app, consumer).write("a").write("b")
+
+    Writer(consumer, first.delivery).write("X").settle(done())
+
+    assert read(app.job("j")) == ["X"]
+
+
 def test_a_job_that_is_cancelled_between_its_runs_keeps_its_output(app, consumer):
     first = start(app, consumer).write("a")
     first.settle(RetryIn(0.0, first.delivery.message.after_failure("boom"), a_run()))

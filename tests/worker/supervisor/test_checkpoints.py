@@ -177,7 +177,7 @@ def test_a_run_waits_no_more_once_the_broker_is_known_to_be_down(clock, monkeypa
 class Supervisor:
     """Stands in for the executor and the broker of a collector."""
 
-    keep_checkpoint = ExecutorHandle.keep_checkpoint
+    keep_checkpoint, keep_entries = ExecutorHandle.keep_checkpoint, ExecutorHandle.keep_entries
     is_down = False
 
     def __init__(self, clock):
@@ -187,6 +187,9 @@ class Supervisor:
     def note(self, notes):
         self.stored += [] if self.is_down else notes
         return not self.is_down
+
+    def append(self, delivery, note):
+        self.stored.append((delivery, note))
 
     def on_notes(self, *notes):
         for note in notes:
@@ -206,6 +209,18 @@ def test_the_newest_checkpoint_is_stored_after_an_outage_without_another_save(cl
 
     ((delivery, note),) = supervisor.stored
     assert (delivery.message, note) == (with_checkpoint(JOB, "b"), Note(Progress(1, 2), checkpoint="b"))
+
+
+def test_a_pending_checkpoint_does_not_remove_the_header_of_a_journal_that_starts_after_it(clock):
+    supervisor = Supervisor(clock)
+
+    supervisor.on_notes(Note(checkpoint="a"), Note(entries=[b"1"]), Note(entries=[b"2"]))
+
+    assert [(delivery.message.headers["dibs-journal"], note) for delivery, note in supervisor.stored] == [
+        (0, Note(entries=[b"1"], starts_journal=True)),
+        (0, Note(entries=[b"2"])),
+        (0, Note(checkpoint="a")),
+    ]
 
 
 def test_a_pending_checkpoint_is_dropped_when_its_run_ends(clock):

@@ -417,6 +417,8 @@ class _Run:
             screen.line(("BROKEN: ", "1;31"), ", ".join(report.broken), ".")
             for job in report.affected[:_SHOWN]:
                 screen.line(f"  {job}: {self._account.story(job, self._begin)}")
+                if fault := report.streams.wrong.get(job):
+                    screen.line(f"    Its stream: {fault}")
             screen.line(f"All evidence and the processes' output are in {self._directory}.")
         elif report.is_whole:
             screen.line(("Nothing was lost.", "1;32"))

@@ -34,12 +34,12 @@ _CHECK_INTERVAL = 0.25
 
 
 class _Run:
-    """A delivery whose run has a journal."""
+    """A delivery that has a journal. After the death of an executor, the worker may run it again."""
 
-    def __init__(self, message: Message, number: int) -> None:
+    def __init__(self, message: Message) -> None:
         self.message = message
-        #: See `Entry.run`.
-        self.number = number
+        #: The head of the newest entry.
+        self.last: journal.Entry | None = None
         #: The entries that are not confirmed, and the number of all entries so far.
         self.unstored: deque[bytes] = deque()
         self.count = 0
@@ -66,8 +66,8 @@ class HeldJournals:
     def add(self, delivery: Delivery, added: list[bytes]) -> None:
         """Accept the next entries of a run."""
         if (run := self.runs.get(delivery.receipt)) is None:
-            first = journal.decode_head(added[0])
-            run = self.runs[delivery.receipt] = _Run(delivery.message, 0 if first is None else first.run)
+            run = self.runs[delivery.receipt] = _Run(delivery.message)
+        run.last = journal.decode_head(added[-1])
         run.unstored += added
         run.count += len(added)
 
@@ -89,8 +89,9 @@ class HeldJournals:
 
     def close(self, hold: HeldMessage) -> bytes | None:
         """Forget a settled delivery. Return the last entry of its run, for `Settled.journal`."""
-        run = self.runs.pop(hold, None)
-        return None if run is None else journal.encode(journal.Closed(run.number, run.count))
+        if (run := self.runs.pop(hold, None)) is None or run.last is None:
+            return None
+        return journal.encode(journal.Closed(run.last.run, run.last.serial + 1))
 
     @property
     def timeout(self) -> float | None:

@@ -1,0 +1,73 @@
+"""What journals cost PostgreSQL, and that an entry is never lost in silence."""
+
+from contextlib import closing
+
+import pytest
+
+from dibs import BrokerError, Dibs, Done
+from tests.conformance.asking import a_run
+from tests.support.streams import Writer, read
+from tests.support.waiting import job, receive
+
+
+@pytest.fixture
+def app(postgres_world):
+    with closing(Dibs(postgres_world.url)) as made:
+        made.queue("a")
+        yield made
+
+
+@pytest.fixture
+def writers(app):
+    app.broker.send([job("a") for _ in range(50)])
+    with closing(app.broker.consume(["a"], limit=50)) as consumer:
+        yield [Writer(consumer, each) for each in receive(consumer, 50)]
+
+
+def test_one_statement_stores_the_entries_of_all_jobs_and_one_reads_them(app, writers, monkeypatch):
+    consumer, costs = writers[0].consumer, []
+    connection, shared = consumer._thread._session.connection, consumer._thread._consumer
+    note = shared.note
+
+    def count(notes):
+        before = connection.round_trips, connection.statements
+        note(notes)
+        costs.append((connection.round_trips - before[0], connection.statements - before[1]))
+
+    monkeypatch.setattr(shared, "note", count)
+    for word in "ab":
+        consumer.note([writer.note(word) for writer in writers])
+    with app.broker._engine.session() as session:
+        before = session.connection.statements
+    pages = app.broker.ledger.journal_pages([(writer.delivery.message.id, 0) for writer in writers])
+
+    assert (costs, session.connection.statements - before) == ([(1, 3), (1, 1)], 1)
+    assert [len(page.entries) for page in pages.values()] == [3] * 50
+
+
+def test_entries_wait_for_the_disk(postgres_world, writers):
+    postgres_world.sql("""
+        CREATE TABLE commits (setting text);
+        CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN
+            INSERT INTO public.commits VALUES (current_setting('synchronous_commit')); RETURN NULL;
+        END $$;
+        CREATE CONSTRAINT TRIGGER at_commit AFTER INSERT ON dibs.dibs_journal INITIALLY DEFERRED
+            FOR EACH ROW EXECUTE FUNCTION note()
+    """)
+
+    writers[0].write("a").write("b")
+
+    assert postgres_world.sql("SELECT setting FROM commits") == [("on",)] * 3
+
+
+def test_a_job_whose_entries_are_rejected_does_not_end_before_they_are_stored(app, postgres_world, writers):
+    writer, handle = writers[0], app.job(writers[0].delivery.message.id)
+    postgres_world.sql("ALTER TABLE dibs.dibs_journal ADD CONSTRAINT closed CHECK (false)")
+
+    writer.write("a").consumer.settle([(writer.delivery, Done(b"null", run=a_run()))])
+    with pytest.raises(BrokerError, match="output of running jobs could not be stored"):
+        writer.consumer.receive(0)
+    assert handle.status() == "running"
+    postgres_world.sql("ALTER TABLE dibs.dibs_journal DROP CONSTRAINT closed")
+
+    assert read(handle) == ["a"]
