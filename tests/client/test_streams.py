@@ -483,6 +483,11 @@ def test_an_item_that_no_reader_could_restore_is_refused_with_the_streams_name(a
         run(app, lambda: Stream[kind]("typed").write(item)).result(0)
 
 
+def test_a_keyword_named_return_is_still_a_parameter(app):
+    with pytest.raises(BadArguments, match="Parameter 'return' of task any"):
+        app.task(name="any")(lambda **_: None).enqueue(**{"return": object()})
+
+
 def test_a_reader_with_another_type_skips_nothing(app):
     chunks = run(app, say, "a").stream(Stream[int]("words"))
 

@@ -41,7 +41,7 @@ def test_the_names_of_the_first_table_have_the_first_entries():
     table = re.findall(r"(?m)^\| \[`([\w.]+)`\]", read("api.md"))
     entries = re.findall(r"(?m)^## dibs\.(\S+)", read("api.md"))
 
-    assert entries[:20] == table
+    assert entries[: len(table)] == table != []
 
 
 def test_no_two_headings_have_the_same_anchor():

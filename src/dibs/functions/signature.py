@@ -679,9 +679,9 @@ class Signature:
         except Exception as error:  # msgspec looks into the type, and so may run code of the type's own
             if not self._enforces(name):
                 return make_decoder(Any)
+            what = f"The result of {self._owner}" if name == "return" else self._subject(name)
             raise BadTask(
-                f"{self._subject(name)} is annotated {hint!r}, which has no JSON form: "
-                f"{describe_twins(hint) or error}"
+                f"{what} is annotated {hint!r}, which has no JSON form: {describe_twins(hint) or error}"
             ) from error
 
     @property
@@ -689,8 +689,8 @@ class Signature:
         return f"task {self._name}"
 
     def _subject(self, name: str) -> str:
-        """Name a parameter, or the result for "return", at the start of a message."""
-        return f"The result of {self._owner}" if name == "return" else f"Parameter {name!r} of {self._owner}"
+        """Name a parameter at the start of a message."""
+        return f"Parameter {name!r} of {self._owner}"
 
     def _names(self, count: int) -> Sequence[str]:
         extra = count - len(self._positional)
@@ -753,8 +753,9 @@ class Signature:
         value = decode_encrypting(decoder.type, data)
         if decoder not in self._misfits:
             self._misfits.add(decoder)
+            what = f"The result of {self._owner}" if name == "return" else self._subject(name)
             notices.log(
-                f"{self._subject(name)} is annotated with Secret, but a job has a plain value for it. It is "
+                f"{what} is annotated with Secret, but a job has a plain value for it. It is "
                 "passed as a Secret, but stays unencrypted in the broker. If it is the token of a key that this "
                 'process lacks, add the key, and send it as {"dibs-secret": "ID:TOKEN"}.'
             )

@@ -17,8 +17,8 @@ from dibs.system.forks import PID
 
 #: An entry gets no further item once it has so many bytes.
 _ENTRY_BYTES = 64 * 1024
-#: The bytes that an item counts beside its JSON. They also cover what a reader remembers of it.
-_ITEM_OVERHEAD = 8
+#: The bytes that count beside the JSON, for each item and each entry. The first cover what a reader remembers.
+_ITEM_OVERHEAD, _ENTRY_OVERHEAD = 8, 24
 _ADVICE = "Store large data elsewhere, and write its address."
 
 
@@ -93,6 +93,7 @@ class JournalWriter:
 
     def _count(self) -> int:
         self._serial += 1
+        self._size_bytes += _ENTRY_OVERHEAD
         return self._serial - 1
 
 

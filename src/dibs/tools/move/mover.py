@@ -7,18 +7,18 @@ of its jobs arrived. A job that the target cannot confirm is reported and then s
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 
 from msgspec.structs import replace
 
 from dibs.brokers.contract import Broker, Queue
-from dibs.brokers.move_contract import BATCH_BYTES, Movable, MoveItem, MoveSink, MoveSource, MoveState
-from dibs.errors import BrokerError, DibsError, HandoverUncertain, LedgerUnavailable, UnknownSchedule, UsageError
-from dibs.model.journal import has_journal, read_size, with_journal
+from dibs.brokers.move_contract import Movable, MoveItem, MoveSink, MoveSource, MoveState
+from dibs.errors import BrokerError, DibsError, HandoverUncertain, UnknownSchedule, UsageError
 from dibs.model.names import family_of
 from dibs.model.pauses import without_pause_delay
 from dibs.schedules.changes import Remove, Restore, Sleep
+from dibs.tools.move.journals import with_journals
 from dibs.tools.move.tally import MoveCounts, RefusedMessage
 
 #: "ready" appears twice, because delayed jobs may become ready while the delayed jobs are being moved.
@@ -184,36 +184,9 @@ class Mover:
     def _carry(self, source: MoveSource, sink: MoveSink, pieces: Sequence[MoveItem], state: MoveState | None) -> None:
         self._make_queues(pieces)
         rest = self._settle_doubts(source, sink, pieces, state)
-        for batch in self._with_journals(rest):
+        for batch in with_journals(self._origin, rest):
             self._store(source, sink, batch, state)
         self._on_progress(self.tally)
-
-    def _with_journals(self, pieces: Sequence[MoveItem]) -> Iterator[list[MoveItem]]:
-        """Yield the items with their journals, in batches that fit into memory."""
-        batch: list[MoveItem] = []
-        size_bytes = 0
-        for piece in pieces:
-            if entries := self._read_journal(piece):
-                message = with_journal(piece.message, read_size(piece.message.headers))
-                batch.append(replace(piece, message=message, journal=entries))
-                size_bytes += sum(map(len, entries))
-            else:
-                batch.append(piece)
-            if size_bytes >= BATCH_BYTES:
-                yield batch
-                batch, size_bytes = [], 0
-        if batch:
-            yield batch
-
-    def _read_journal(self, piece: MoveItem) -> list[bytes]:
-        if not self._origin.capabilities.has_ledger:
-            return []
-        if has_journal(piece.message.headers):
-            return self._origin.ledger.journal(piece.id)
-        if piece.is_doubtful and not self._origin.capabilities.is_ledger_exact:  # its worker may have died
-            with suppress(LedgerUnavailable):
-                return self._origin.ledger.journal(piece.id)
-        return []
 
     def _settle_doubts(
         self, source: MoveSource, sink: MoveSink, pieces: Sequence[MoveItem], state: MoveState | None

@@ -1,12 +1,13 @@
 """Journals on RabbitMQ, which cannot refuse the entries of a lost run: the index, and what a consumer holds back."""
 
 import sqlite3
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import msgspec
 import pytest
 
 from dibs import Dibs, Done, JobFailed, LedgerUnavailable, Released, ResultNotKept, RetryIn
+from dibs.brokers import connect
 from dibs.brokers.rabbitmq.ledger.entries import Appended, Dropped, Purged
 from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.brokers.rabbitmq.ledger.writer import LedgerWriter
@@ -213,6 +214,38 @@ def test_a_move_carries_the_journal_of_a_job_whose_worker_has_died(app, distant,
         Mover(app.broker, other.broker, types={}, on_doubt=print, on_progress=print).run(["a"])
 
         Follower(other.job("j")).await_items("a")
+
+
+def write_and_die(word):
+    if word:
+        WORDS.write(word)
+    raise ValueError
+
+
+@pytest.mark.parametrize("obstacle", ["source", "target", "size"])
+def test_a_job_whose_journal_cannot_move_stays_and_the_others_go(world, rabbit_node, tmp_path, obstacle):
+    word, everything_else = "x" * 200_000, r"^(?!.*dibs\.ledger).*"
+    with ExitStack() as stack:
+        rabbit = stack.enter_context(closing(Dibs(world.url, namespace=world.namespace)))
+        file = stack.enter_context(closing(Dibs(f"sqlite:///{tmp_path}/other.db")))
+        origin = rabbit if obstacle == "source" else file
+        written, _ = map(origin.task(name="say", retries=0)(write_and_die).enqueue, (word, ""))
+        world.open().declare(origin.declared())
+        origin.drain()
+        until(lambda: origin.broker.queues(["default"])[0].dead == 2)
+        if obstacle == "size":
+            url = world.url
+            stack.enter_context(rabbit_node.message_limit(100_000))
+        else:
+            rights = {"configure": ".*", "write": everything_else, "read": everything_else}
+            url = stack.enter_context(rabbit_node.user("no-ledger", **rights))
+        hindered = stack.enter_context(closing(connect(url, namespace=world.namespace)))
+        ends = (hindered, file.broker) if obstacle == "source" else (file.broker, hindered)
+        mover = Mover(*ends, types={}, on_doubt=print, on_progress=print)
+
+        mover.run(["default"])
+
+        assert (list(mover.tally.refused), mover.tally.total, read(written)) == ([written.id], 1, [word])
 
 
 def test_without_a_ledger_a_write_a_read_and_a_move_are_refused(world, tmp_path):

@@ -17,6 +17,7 @@ from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.probe import exists
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.reader import Batch, StreamReader
+from dibs.brokers.rabbitmq.ledger.writer import LedgerRecord
 from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.batch import PublishBatch, batch_of
 from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
@@ -89,6 +90,9 @@ class RabbitSink:
 
     def store(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
         """Publish jobs and write their receipts. Return the error of each refused job."""
+        without_journal = self._write_journals(pieces)  # first, because a job may continue as soon as it is published
+        if not (pieces := [piece for piece in pieces if piece.id not in without_journal]):
+            return without_journal
         refused: dict[str, str] = {}
         try:
             self._publish(pieces)
@@ -100,7 +104,7 @@ class RabbitSink:
             if pieces:
                 self._publish(pieces)
         self._record(pieces)
-        return refused
+        return without_journal | refused
 
     def forget(self, pieces: Sequence[MoveItem]) -> None:
         """Do nothing: ledger entries expire."""
@@ -110,8 +114,7 @@ class RabbitSink:
 
     def _publish(self, pieces: Sequence[MoveItem]) -> None:
         for piece in pieces:
-            self._check_job(piece)
-        self._write_journals(pieces)
+            _check_intact(piece.message)
         if pieces[0].letter is None:
             self._send([piece.message for piece in pieces])
             return
@@ -119,26 +122,31 @@ class RabbitSink:
         self._check(batch, producer)
         producer.publish(batch, self._timeout)
 
-    def _check_job(self, piece: MoveItem) -> None:
-        _check_intact(piece.message)
-        if piece.journal and not self._has_ledger:
-            raise UsageError(
-                "It has written output, which needs the ledger. Remove ledger=off from the target's URL."
-            )
-
-    def _write_journals(self, pieces: Sequence[MoveItem]) -> None:
-        """Store the journals first, because a job may continue as soon as it is published."""
+    def _write_journals(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
+        """Store the journals of these jobs. Return the error of each one that the ledger has not taken whole."""
+        if not self._has_ledger:
+            why = "It has written output, which needs the ledger. Remove ledger=off from the target's URL."
+            return {piece.id: why for piece in pieces if piece.journal}
+        refused = {}
         placed = (((piece.message, at), entry) for piece in pieces for at, entry in with_offsets(piece.journal))
         for batch in in_batches(placed, _RECORD_BYTES):
-            self._write([entries.Appended(job.id, job.enqueued, [entry], at) for (job, at), entry in batch])
-            self._producer().confirm_ledger(self._timeout)
+            producer = self._producer()
+            appended = [entries.Appended(job.id, job.enqueued, [entry], at) for (job, at), entry in batch]
+            producer.write_record(record := LedgerRecord(entries.encode(appended)))
+            producer.confirm_ledger(self._timeout)
+            for each in appended:
+                if not record.is_stored:
+                    refused[each.id] = "It has written output, and the target's login cannot write to the ledger."
+                elif producer.body_bytes is not None and len(entries.encode([each])) > producer.body_bytes:
+                    refused[each.id] = f"Its output has a part of over the server's {producer.body_bytes} bytes."
+        return refused
 
     def _refuse(self, pieces: Sequence[MoveItem]) -> dict[str, str]:
         """Return the error of each job that cannot be published."""
         refused = {}
         for piece in pieces:
             try:
-                self._check_job(piece)
+                _check_intact(piece.message)
                 is_dead = piece.letter is not None
                 batch = (
                     _dead_letter_batch([piece], self._names) if is_dead else batch_of([piece.message], self._names)

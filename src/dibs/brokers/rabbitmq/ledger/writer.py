@@ -51,7 +51,7 @@ _REST = Backoff(first=60.0, limit=600.0, jitter=False)
 class LedgerRecord:
     """One message to the ledger."""
 
-    __slots__ = ("answers", "body", "is_void", "is_withdrawn", "number", "on_over")
+    __slots__ = ("answers", "body", "is_stored", "is_void", "is_withdrawn", "number", "on_over")
 
     def __init__(
         self, body: bytes, on_over: Callable[[], object] | None = None, answers: Sequence[Notification] = ()
@@ -64,7 +64,7 @@ class LedgerRecord:
         self.number = 0
         #: Is asked before each attempt to send it. If it says True, the record is withdrawn.
         self.is_void: Callable[[], bool] | None = None
-        self.is_withdrawn = False
+        self.is_withdrawn = self.is_stored = False
 
     def release(self) -> None:
         """Call `on_over`, at most once."""
@@ -328,7 +328,7 @@ class LedgerWriter:
             if self._misses:
                 _log.info("Job status and results are recorded again.")
             self._declares = self._crashes = self._misses = 0
-            self._has_worked = True
+            self._has_worked = record.is_stored = True
             self._bytes -= len(record.body)
             if not self._bytes:
                 self._extra_bytes = 0

@@ -35,6 +35,8 @@ _T = TypeVar("_T")
 
 #: The jobs in one read of times. Other threads wait for its connection.
 _TIMED_AT_ONCE = 5000
+#: An offset that no journal reaches.
+_BEHIND_ALL = 2**53
 
 
 class _Scope(TypedDict):
@@ -82,6 +84,10 @@ class TableLedger(ABC):
             if (offset := page.entries[-1][0] + len(entries[-1])) >= page.size_bytes:
                 break
         return entries
+
+    def journal_sizes(self, ids: Collection[str]) -> dict[str, int]:
+        pages = self.journal_pages({(job_id, _BEHIND_ALL) for job_id in ids})
+        return {job_id: page.size_bytes for (job_id, _), page in pages.items()}
 
     def unfinished(self, selection: JobSelection) -> Matches:
         from dibs.brokers.tables.ledger.unfinished import read  # noqa: PLC0415
