@@ -120,7 +120,7 @@ def cut_off(proxy, consumer):
 def test_a_lost_run_sends_nothing_and_its_outcome_is_dropped_with_its_items(app, distant, world, monkeypatch):
     proxy, lost = distant
     until(lambda: lost.consumer._receiver.producer().flush_ledger())
-    with proxy.vanished():
+    with proxy.silence():
         lost.write("on its way")
         cut_off(proxy, lost.consumer)
     lost.write("held back")
