@@ -25,7 +25,9 @@ class Follower:
         self.reconnect()
 
     def reconnect(self):
-        self._iterator = self.job.stream(self.stream, after=self._after, timeout=0)
+        """Give the first read time, in which RabbitMQ's index may be built. Later reads do not wait."""
+        self._iterator = self.job.stream(self.stream, after=self._after, timeout=TIMEOUT)
+        self._iterator._reader.timeout = 0
 
     def poll(self):
         """Apply the next chunk if it has come, and return whether the job has ended."""
