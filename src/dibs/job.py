@@ -53,11 +53,12 @@ from dibs.text import migration_hints
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from dibs.client.streams import AsyncChunkIterator, ChunkIterator, Reader
+    from dibs.client.chunks import AsyncChunkIterator, ChunkIterator
+    from dibs.client.streams import Reader
     from dibs.stream import Stream
 else:
-    AsyncChunkIterator = LazyGeneric("dibs.client.streams", "AsyncChunkIterator")
-    ChunkIterator = LazyGeneric("dibs.client.streams", "ChunkIterator")
+    AsyncChunkIterator = LazyGeneric("dibs.client.chunks", "AsyncChunkIterator")
+    ChunkIterator = LazyGeneric("dibs.client.chunks", "ChunkIterator")
     Stream = LazyGeneric("dibs.stream", "Stream")
 
 #: Seconds between two reads of a record that is late.
@@ -148,7 +149,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """Return an iterator over the chunks of a stream, which ends when the job has ended.
 
         A reader may come at any time while the job is kept, and has no connection of its own. Its iterator waits
-        through an outage of the broker.
+        through an outage of the broker. The iterator's method `sse()` yields the chunks as server-sent events.
 
         Args:
             stream: the `Stream` that the task writes.
@@ -161,9 +162,9 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
             ResultNotKept: some items are gone. The iterator may raise it too.
             BrokerError: see `status`.
         """
-        from dibs.client.streams import ChunkIterator  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.client.chunks import ChunkIterator  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return ChunkIterator(self._reader(stream, after, timeout).open())
+        return ChunkIterator(self._reader(stream, after, timeout).open(), stream)
 
     def result(self, timeout: float | None = None) -> R_co:
         """Wait for the job to end, and return its result, decoded to the task's return annotation.
@@ -218,9 +219,9 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         self, stream: Stream[T], *, after: str | None = None, timeout: float | None = None
     ) -> AsyncChunkIterator[T]:
         """Do as `stream`, for `async for`. A reader that waits blocks neither the event loop nor a thread."""
-        from dibs.client.streams import AsyncChunkIterator  # noqa: PLC0415 -- keeps `import dibs` light
+        from dibs.client.chunks import AsyncChunkIterator  # noqa: PLC0415 -- keeps `import dibs` light
 
-        return AsyncChunkIterator(await self._reader(stream, after, timeout).aopen())
+        return AsyncChunkIterator(await self._reader(stream, after, timeout).aopen(), stream)
 
     async def acancel(self) -> Literal["cancelled", "requested", "over"]:
         """Call `cancel` without blocking the event loop."""
@@ -235,11 +236,11 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
                 return await in_timed_thread(timeout, lambda: self._result_of(ending))  # it reads the task's name
             return self._result_of(ending)
 
-    def _reader(self, stream: Stream[T], after: str | None, timeout: float | None) -> Reader[T]:
-        from dibs.client.streams import Reader  # noqa: PLC0415 -- keeps `import dibs` light
+    def _reader(self, stream: Stream[T], after: str | None, timeout: float | None) -> Reader:
+        from dibs.client.streams import Reader, cursor_of  # noqa: PLC0415 -- keeps `import dibs` light
 
         timeout = _check_timeout(timeout)
-        return Reader(self._source, self.id, stream, after=after, timeout=timeout, unknown=self._unknown)
+        return Reader(self._source, cursor_of(self.id, stream, after), timeout=timeout, unknown=self._unknown)
 
     @contextmanager
     def _timing(self, timeout: float | None) -> Iterator[None]:

@@ -45,11 +45,10 @@ from dibs.client import streams
 from dibs.model import journal_writer
 from dibs.model.backoff import Backoff
 from tests.support.secret_keys import NEW
-from tests.support.streams import WORDS, Follower, read
+from tests.support.streams import HOUR, WORDS, Follower, read, run, say, scripted
 from tests.support.waiting import TIMEOUT, until
 
 NOW = Backoff(first=0.001, limit=0.001)
-HOUR = 3600
 
 
 @pytest.fixture(autouse=True)
@@ -61,32 +60,6 @@ def _quick_polls(monkeypatch):
 def app():
     with closing(Dibs("memory://")) as made:
         yield made
-
-
-def run(app, function, *args, **options):
-    """Run a function as a job without retries."""
-    job = app.task(name=f"task{len(app.tasks)}", **{"retries": 0, **options})(function).enqueue(*args)
-    app.drain()
-    return job
-
-
-def say(*words: str):
-    for word in words:
-        WORDS.write(word)
-
-
-def scripted(app, *runs):
-    """Enqueue a job that writes the letters of each run. Return it, and a function that runs the next one."""
-    left = list(runs)
-
-    @app.task(name=f"task{len(app.tasks)}")
-    def script():
-        say(*left.pop(0))
-        if left:
-            raise Snooze(HOUR)
-
-    job = script.enqueue()
-    return job, lambda: (app.control.retry(job.id) if len(left) < len(runs) else None, app.drain())
 
 
 def sql(app, statement):

@@ -2,13 +2,40 @@
 
 import msgspec
 
-from dibs import ResultPending, Stream
+from dibs import ResultPending, Snooze, Stream
 from dibs.ledger.job_info import note_entries
 from dibs.model.checkpoints import read_saved
 from dibs.model.journal_writer import JournalWriter
 from tests.support.waiting import TIMEOUT, until
 
 WORDS = Stream[str]("words")
+HOUR = 3600
+
+
+def run(app, function, *args, **options):
+    """Run a function as a job without retries."""
+    job = app.task(name=f"task{len(app.tasks)}", **{"retries": 0, **options})(function).enqueue(*args)
+    app.drain()
+    return job
+
+
+def say(*words: str):
+    for word in words:
+        WORDS.write(word)
+
+
+def scripted(app, *runs):
+    """Enqueue a job that writes the letters of each run. Return it, and a function that runs the next one."""
+    left = list(runs)
+
+    @app.task(name=f"task{len(app.tasks)}")
+    def script():
+        say(*left.pop(0))
+        if left:
+            raise Snooze(HOUR)
+
+    job = script.enqueue()
+    return job, lambda: (app.control.retry(job.id) if len(left) < len(runs) else None, app.drain())
 
 
 def read(job, stream=WORDS, **options):

@@ -59,7 +59,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--root-path", default="", metavar="PATH", help="path at which a proxy serves it: /dibs")
     parser.add_argument("--read-only", action="store_true", help="disable all actions")
     parser.add_argument(
-        "--hide-arguments", action="store_true", help="hide the arguments, tags, headers and results of jobs"
+        "--hide-arguments", action="store_true", help="hide the arguments, tags, headers, streams and results of jobs"
     )
     add_broker(parser)
 

@@ -1,20 +1,26 @@
-"""`dibs job`: show one job with its history."""
+"""`dibs job`: show one job with its history, or follow its streams."""
 
 from __future__ import annotations
 
 import argparse
 import functools
+import json
 import sys
 import time
 
 import msgspec
 
+from dibs.app import Dibs
 from dibs.cli.input.arguments import add_broker, add_json, open_app
 from dibs.cli.output import job_format
 from dibs.cli.output.catching_up import catching_up
 from dibs.cli.output.formatting import describe_pause
 from dibs.cli.output.job_format import flow_lines
-from dibs.cli.output.printing import print_json
+from dibs.cli.output.printing import print_json, print_note
+from dibs.cli.output.stream_format import StreamPrinter, print_change_json
+from dibs.client.stream_cursor import StreamCursor
+from dibs.client.streams import Reader
+from dibs.errors import UnknownJob
 from dibs.ledger.privacy import for_operator
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.flows.place import read_place
@@ -43,6 +49,11 @@ A run is "lost" if its worker died; RabbitMQ records this only for runs that
 lasted a second or two. A run is "interrupted" if it was stopped at a
 checkpoint, outlasted --grace, or was killed because of another job. An
 interrupted run costs no attempt.
+
+With --follow, the job's streams are printed instead, from their first items
+until the job has ended. Items of text are joined, and each other item is a
+line of JSON. A heading names the stream, and any items that a later run has
+replaced. The exit code is 0 however the job ends; dibs result tells that.
 """
 EPILOG = """\
 JSON output (in addition to the fields of dibs jobs):
@@ -69,12 +80,16 @@ JSON output (in addition to the fields of dibs jobs):
   note               why the result or the body was not kept
   cancel_asked       the time of a pending cancel request, or null
   body, body_base64  the message as text or, if it is binary, in base64
+
+With --follow, JSON output is a line for each chunk, with stream, start and
+items. Apply it with seen[start:] = items. The last line has only status.
 """
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the command's options."""
     parser.add_argument("id", metavar="ID", help="the job id")
+    parser.add_argument("--follow", action="store_true", help="print the job's streams until it has ended")
     add_broker(parser)
     add_json(parser)
 
@@ -85,6 +100,8 @@ def run(options: argparse.Namespace) -> int:
         job = app.job(options.id)
         with catching_up(app.broker.ledger):
             info = for_operator(job.info())
+        if options.follow:
+            return _follow(app, options)
         blockers = read_blockers(app.broker, info)
         fanned_out = find_fanned_out(app.broker, blockers or ())
         place = read_place(app.broker, info)
@@ -116,4 +133,22 @@ def run(options: argparse.Namespace) -> int:
         print(
             job_format.as_page(info, time.time(), blockers or (), merged_id, flow, names=names, fanned_out=fanned_out)
         )
+    return 0
+
+
+def _follow(app: Dibs, options: argparse.Namespace) -> int:
+    gone = UnknownJob(f"Job {options.id} was removed or moved before it had ended.", id=options.id)
+    reader = Reader(app, StreamCursor(options.id, None), timeout=None, unknown=lambda: gone).open()
+    printer = StreamPrinter()
+    try:
+        while reader.advance(None) and reader.changes:
+            for stream, change in reader.changes.items():
+                (print_change_json if options.json else printer.print_change)(stream, change)
+            reader.changes = {}
+    finally:
+        printer.end_line()
+    if options.json:
+        print(json.dumps({"status": reader.cursor.end}))
+    else:
+        print_note(f"The job is {reader.cursor.end}{'' if printer.has_printed else ', and has no stream to show'}.")
     return 0

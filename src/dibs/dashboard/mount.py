@@ -36,8 +36,8 @@ def dashboard(
         user, password: a login, instead of the token. The password needs at least 8 characters.
         is_guarded: the surrounding application authenticates users, so the dashboard needs no login.
         read_only: disable all actions.
-        hide_arguments: hide the arguments, tags, headers, checkpoints, snooze reasons and results of jobs, and
-            disable the search by tag.
+        hide_arguments: hide the arguments, tags, headers, checkpoints, snooze reasons, streams and results of jobs,
+            and disable the search by tag.
         polling: pages ask for updates every two seconds, for a server or proxy that cannot keep a stream open.
         import_path: the app as `module:app`, for the commands that pages suggest.
 

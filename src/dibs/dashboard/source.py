@@ -8,6 +8,7 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable, Collection, Hashable, Iterable
 from contextlib import closing
+from functools import lru_cache
 from typing import TYPE_CHECKING, TypeVar, Unpack
 
 import msgspec
@@ -17,6 +18,7 @@ from dibs.brokers.gate import KeyInfo
 from dibs.client.state import state_of, view_of
 from dibs.control import Control
 from dibs.dashboard.caches import CountCache, CountsByKey, DepthSamples, FirstRead, TaskNames
+from dibs.dashboard.stream_tails import ShownStreams, StreamTails
 from dibs.errors import BadName, BadOption, UnknownJob
 from dibs.ledger.audit import AuditRecord
 from dibs.ledger.error_report import ErrorGroup
@@ -55,6 +57,8 @@ T = TypeVar("T")
 _ANSWERS = 64
 #: The most flows and lists of flows that are kept. A flow has the ids of all its jobs.
 _FLOWS = 16
+#: The most jobs whose place in the journal is kept.
+_FOLLOWED = 32
 
 
 class DataSource:
@@ -69,6 +73,7 @@ class DataSource:
         self._recorded_tasks = TaskNames()
         self._answers = CachedByKey(size=_ANSWERS)
         self._flows = CountsByKey(self.why_late, size=_FLOWS)
+        self._tails = lru_cache(_FOLLOWED)(self._follow)
         self.limits = Cached(lambda: read_limits(self.broker, state_of(app).gating.limits))
         #: The time of the read, and all schedules.
         self.schedule_list = Cached(lambda: (now_ms(), list(app.schedules)))
@@ -248,6 +253,15 @@ class DataSource:
         if found is None and id != id.strip():
             return self.job(id.strip())
         return None if found is None else self._redact(found)
+
+    def streams(self, job: JobInfo) -> ShownStreams:
+        """Return the last items of a job's streams, unless they are hidden."""
+        is_hidden = self.hides_arguments or job.is_private
+        return ShownStreams([]) if is_hidden else self._tails(job.id, job.enqueued).get()
+
+    def _follow(self, job_id: str, enqueued: int | None) -> Cached[ShownStreams]:
+        del enqueued  # it tells a new job from an earlier one with the same id
+        return Cached(StreamTails(lambda: self.ledger, job_id).read)
 
     def place(self, job: JobInfo) -> FlowPlace:
         """Return a job's place in its flow."""

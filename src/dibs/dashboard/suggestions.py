@@ -19,6 +19,10 @@ class Target(NamedTuple):
         """Return the command that starts a worker."""
         return command("worker", self.app or _PLACEHOLDER, url=self.url)
 
+    def follow(self, job_id: str) -> str:
+        """Return the command that prints a job's streams."""
+        return command("job", job_id, follow=True, app=self.app, url=self.url)
+
     def list_dead(self) -> str:
         """Return the command that lists the dead letters."""
         return command("dead list", app=self.app, url=self.url)

@@ -14,6 +14,8 @@ from zlib import crc32
 from dibs.model.journal import Entry, Opened, Written
 
 _ID = re.compile(r"([0-9]{1,15})-([0-9]{1,15})-([0-9a-f]{8})")
+#: The first two occur only between the values of JSON. Clients in Python also end a line at the others.
+_LINE_ENDS = {b"\n": b" ", b"\r": b" "} | {end.encode(): b"\\u%04x" % ord(end) for end in "\x85\u2028\u2029"}
 
 
 class Change(NamedTuple):
@@ -21,6 +23,13 @@ class Change(NamedTuple):
 
     start: int
     items: list[bytes]
+
+    def items_json(self) -> bytes:
+        """Return the items as a JSON array on one line, so that none can add a line to a protocol."""
+        data = b"[%s]" % b",".join(self.items)
+        for end, harmless in _LINE_ENDS.items():
+            data = data.replace(end, harmless)
+        return data
 
 
 class Position(NamedTuple):

@@ -1,4 +1,4 @@
-"""One job: its history, its arguments and its outcome."""
+"""One job: its history, its streams, its arguments and its outcome."""
 
 from __future__ import annotations
 
@@ -42,6 +42,7 @@ def read(source: DataSource, query: JobQuery) -> Shown:
         "fanned_out": find_fanned_out(source.broker, blockers or ()),
         "pause": source.paused_tasks().get(job.task or "") if job.status in {"ready", "delayed", "pending"} else None,
         "place": source.place(job),
+        "streams": source.streams(job),
         "life": draw(job, now),
         "arguments": name_arguments(source, job.task, body),
         "body": None if body is None else pretty(body),

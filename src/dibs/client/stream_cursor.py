@@ -1,0 +1,114 @@
+"""A reader's place in a job's journal, and what the pages since its last look have changed. No I/O.
+
+A cursor always starts at the first entry. With `after`, that shows what its client has already, and changes nothing.
+"""
+
+from __future__ import annotations
+
+from dibs.errors import BadOption, ResultNotKept
+from dibs.ledger.journal_pages import JournalPage
+from dibs.model.journal import Entry, Opened, Sequencer, Written
+from dibs.model.stream_view import Change, Position, StreamView
+
+
+class StreamCursor:
+    """Follows the stream with this name, or all streams if it is None. After an error it is useless."""
+
+    def __init__(self, job_id: str, stream: str | None, *, after: str | None = None) -> None:
+        self.job_id = job_id
+        self.stream = stream
+        #: The offset of the next entry, and whether the last page has left any.
+        self.offset = 0
+        self.is_behind = True
+        #: How the job has ended, once all entries are read.
+        self.end: str | None = None
+        self._after = after
+        #: The place of `after`, until it is reached.
+        self._resumed = Position.parse(after) if isinstance(after, str) else None
+        if self._resumed is None and after not in (None, ""):
+            raise self._bad_id()
+        self._sequencer = Sequencer()
+        #: The job that does the work.
+        self._job: str | None = None
+        self._views: dict[str, StreamView] = {}
+        self._opened: Opened | None = None
+
+    @property
+    def is_placed(self) -> bool:
+        """Whether the job and the place of `after` are found."""
+        return self._job is not None and self._resumed is None
+
+    @property
+    def subject(self) -> str:
+        """What it follows, for a message."""
+        return f"{'the streams' if self.stream is None else f'stream {self.stream!r}'} of job {self.job_id}"
+
+    def read(self, page: JournalPage) -> dict[str, Change]:
+        """Apply the page at `offset`, and return the changes by stream.
+
+        Raises:
+            ResultNotKept: entries are missing.
+            BadOption: `after` is not a place in this stream.
+        """
+        if page.job != self._job and not self.offset:  # a worker may merge a call later
+            self._job = page.job
+            self._views = {} if self.stream is None else {self.stream: StreamView(page.job, self.stream)}
+        is_same = page.job == self._job and page.size_bytes >= self.offset
+        if not is_same or (page.entries[0][0] if page.entries else page.size_bytes) != self.offset:
+            raise self._gone()
+        self._resume()
+        for _, data in page.entries:
+            self._apply(page.job, self._sequencer.admit(data))
+            self.offset += len(data)
+            self._resume()
+        self.is_behind = self.offset < page.size_bytes
+        has_gap = self._sequencer.has_gap or any(view.has_gap for view in self._views.values())
+        if not self.is_behind and (has_gap or self._resumed is not None):
+            raise self._gone() if has_gap else self._bad_id()
+        self.end = None if self.is_behind else page.end
+        return {} if has_gap and self._resumed is None else self._take()
+
+    def position(self) -> str:
+        """Return the id of the chunk with the last change. The cursor must follow one stream."""
+        (view,) = self._views.values()
+        return str(view.position(self.offset))
+
+    def _apply(self, job: str, entry: Entry | None) -> None:
+        if isinstance(entry, Opened):
+            self._opened = entry
+            for view in self._views.values():
+                view.apply(entry)
+        elif isinstance(entry, Written) and self.stream in (None, entry.stream) and self._opened is not None:
+            if entry.stream not in self._views:
+                self._views[entry.stream] = StreamView(job, entry.stream)
+                self._views[entry.stream].apply(self._opened)
+            self._views[entry.stream].apply(entry)
+
+    def _take(self) -> dict[str, Change]:
+        changes = {}
+        for name, view in self._views.items():
+            if self.end is not None:
+                view.finish()
+            if (change := view.take()) is not None and self._resumed is None:
+                changes[name] = change
+        return changes
+
+    def _resume(self) -> None:
+        if (resumed := self._resumed) is not None and self.offset >= resumed.offset:
+            (view,) = self._views.values()
+            if self.offset > resumed.offset or not view.resume(resumed):
+                raise self._gone() if self._sequencer.has_gap else self._bad_id()
+            self._resumed = None
+
+    def _bad_id(self) -> BadOption:
+        return BadOption(
+            f"after={self._after!r:.80}: not the id of a chunk of {self.subject}. Without after=, the stream is read "
+            "from its first item."
+        )
+
+    def _gone(self) -> ResultNotKept:
+        return ResultNotKept(
+            f"Some items of {self.subject} are gone. On RabbitMQ, ledger_age and ledger_bytes set how long they are "
+            "kept. A restore or a failover of the broker can also lose them.",
+            id=self.job_id,
+        )
