@@ -4,21 +4,13 @@ import httpx
 import pytest
 from playwright.sync_api import expect
 
-from dibs import Checkpoint, Snooze, Stream
-from dibs.brokers.tables import journal as table
-from dibs.dashboard.source import DataSource
-from dibs.dashboard.stream_tails import StreamTails
-from dibs.dashboard.wording import LONGEST
+from dibs import Stream
 from tests.dashboard.looking import eye
 from tests.dashboard.scenes import IMAGE, SCRIPT
 from tests.dashboard.serving import served
-from tests.support.streams import HOUR, run, say, scripted
+from tests.support.streams import run, say, scripted
 
 LINES = [f"line {number}\n" for number in range(200)]
-
-
-def tails_of(scene, job):
-    return StreamTails(lambda: scene.broker.ledger, job.id)
 
 
 def test_a_stream_grows_and_is_replaced_live_and_its_end_stays_in_view(browser, scene):
@@ -68,41 +60,6 @@ def test_private_jobs_and_hidden_arguments_reveal_no_stream(scene, is_private):
     assert "s3cret" not in text
 
 
-def test_a_long_stream_shows_its_end_and_is_read_once(scene, monkeypatch):
-    items = [f"{number:01000}" for number in range(2000)]
-    job, run_next = scripted(scene.app, items, [*items[:1990], "other"])
-    tails, offsets, read_pages = tails_of(scene, job), [], table.read_pages
-    monkeypatch.setattr(table, "read_pages", lambda *a, **k: offsets.extend(a[1]) or read_pages(*a, **k))
-
-    run_next()
-    (first,) = tails.read().first
-    run_next()
-    (second,) = tails.read().first
-
-    assert first == ("words", 2000, "".join(items)[-LONGEST:], True)
-    assert (second.length, second.is_cut) == (1991, True)
-    assert "".join([*items[:1990], "other"]).endswith(second.text)
-    assert len(second.text) > LONGEST // 2
-    assert len(offsets) == len(set(offsets)) > 4
-
-
-def test_a_stream_that_begins_behind_a_checkpoint_of_another_is_whole(scene):
-    late = Stream[str]("late")
-
-    def write(*, done: Checkpoint[int] = Checkpoint(0)):
-        say(str(done.value))
-        if not done.value:
-            done.save(1)
-            raise Snooze(HOUR)
-        late.write("x")
-
-    job = run(scene.app, write)
-    scene.app.control.retry(job.id)
-    scene.app.drain()
-
-    assert [(each.name, each.text) for each in tails_of(scene, job).read().first] == [("words", "01"), ("late", "x")]
-
-
 def test_lost_items_are_named_and_the_rest_of_the_page_works(scene):
     job = run(scene.app, say, "a")
     with scene.broker._engine.session() as session, session.write():
@@ -113,16 +70,3 @@ def test_lost_items_are_named_and_the_rest_of_the_page_works(scene):
 
     assert f"Some items of the streams of job {job.id} are gone" in text
     assert "History" in text
-
-
-def test_a_new_job_with_an_old_id_shows_its_own_output(scene, dibs_sandbox):
-    task = scene.app.task(keep=1)(say)
-    source, shown = DataSource(scene.app, hides_arguments=False), []
-
-    for word in "ab":
-        job = task.using(id="same").enqueue(word)
-        dibs_sandbox.drain()
-        shown += [stream.text for stream in source.streams(job.info()).first]
-        dibs_sandbox.advance(HOUR)
-
-    assert shown == ["a", "b"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Literal, assert_type
@@ -238,11 +238,13 @@ assert_type(read_pages.enqueue(), Job[None])
 tokens = Stream[str]("tokens")
 tokens.write("word")
 assert_type(next(reindex.enqueue(7).stream(tokens, after=None)), Chunk[str])
+assert_type(reindex.enqueue(7).stream(tokens).sse(), Iterator[bytes])
 
 
 async def follow(job: Job[int]) -> None:
     async for chunk in await job.astream(Stream[int | None]("counts"), timeout=5):
         assert_type(chunk.items, list[int | None])
+    assert_type((await job.astream(tokens)).sse(), AsyncIterator[bytes])
 
 
 @app.task

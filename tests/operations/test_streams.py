@@ -1,0 +1,96 @@
+"""The streams of a job as an operator gets them: as text, without their types."""
+
+from contextlib import closing
+
+import pytest
+
+from dibs import Checkpoint, Dibs, Snooze, Stream
+from dibs.brokers.tables import journal as table
+from dibs.cli.output.stream_format import StreamPrinter
+from dibs.dashboard.source import DataSource
+from dibs.dashboard.stream_tails import StreamTails
+from dibs.dashboard.wording import LONGEST
+from dibs.model.stream_view import Change
+from dibs.operations.stream_text import as_text
+from tests.support.streams import HOUR, run, say, scripted
+
+
+@pytest.fixture
+def app():
+    with closing(Dibs("memory://")) as made:
+        yield made
+
+
+def tails_of(app, job):
+    return StreamTails(lambda: app.broker.ledger, job.id)
+
+
+def test_a_long_stream_shows_its_end_and_is_read_once(app, monkeypatch):
+    items = [f"{number:01000}" for number in range(2000)]
+    job, run_next = scripted(app, items, [*items[:1990], "other"])
+    tails, offsets, read_pages = tails_of(app, job), [], table.read_pages
+    monkeypatch.setattr(table, "read_pages", lambda *a, **k: offsets.extend(a[1]) or read_pages(*a, **k))
+
+    run_next()
+    (first,) = tails.read().first
+    run_next()
+    (second,) = tails.read().first
+
+    assert first == ("words", 2000, "".join(items)[-LONGEST:], True)
+    assert (second.length, second.is_cut) == (1991, True)
+    assert "".join([*items[:1990], "other"]).endswith(second.text)
+    assert len(second.text) > LONGEST // 2
+    assert len(offsets) == len(set(offsets)) > 4
+
+
+def test_a_stream_that_begins_behind_a_checkpoint_of_another_is_whole(app):
+    late = Stream[str]("late")
+
+    def write(*, done: Checkpoint[int] = Checkpoint(0)):
+        say(str(done.value))
+        if not done.value:
+            done.save(1)
+            raise Snooze(HOUR)
+        late.write("x")
+
+    job = run(app, write)
+    app.control.retry(job.id)
+    app.drain()
+
+    assert [(each.name, each.text) for each in tails_of(app, job).read().first] == [("words", "01"), ("late", "x")]
+
+
+def test_a_new_job_with_an_old_id_shows_its_own_output(app, dibs_sandbox):
+    task = app.task(keep=1)(say)
+    source, shown = DataSource(app, hides_arguments=False), []
+
+    for word in "ab":
+        job = task.using(id="same").enqueue(word)
+        dibs_sandbox.drain()
+        shown += [stream.text for stream in source.streams(job.info()).first]
+        dibs_sandbox.advance(HOUR)
+
+    assert shown == ["a", "b"]
+
+
+def test_a_dashboard_that_hides_arguments_hides_streams(app):
+    job = run(app, say, "a").info()
+
+    assert [len(DataSource(app, hides_arguments=hides).streams(job).first) for hides in (False, True)] == [1, 0]
+
+
+def test_text_is_joined_and_each_other_item_has_a_line():
+    items = [b'"a"', b'""', b"1", b"null", b'"b"', b'"c\\n"', b'{"dibs-secret":"0123abcd:gAAAAAx"}', b'"\xff']
+
+    assert as_text(items) == 'a\n1\nnull\nbc\n<secret, key 0123abcd>\n"\ufffd\n'
+
+
+def test_a_terminal_gets_no_codes_and_a_heading_for_each_break_in_the_text(capsys):
+    printer = StreamPrinter()
+
+    for stream, start, item in [("a", 0, b'"\\u001b"'), ("a", 1, b"7"), ("b", 0, b'"x"'), ("b", 0, b'"y"')]:
+        printer.print_change(stream, Change(start, [item]))
+
+    assert capsys.readouterr().out == (
+        "==> a <==\n\\x1b\n7\n==> b <==\nx\n==> b: a later run has replaced all of its items <==\ny"
+    )
