@@ -130,12 +130,12 @@ def test_the_timeout_counts_from_the_last_chunk(app, sse, monkeypatch):
     monkeypatch.setattr(chunks, "time", type("Clock", (), {"monotonic": lambda: now[0]}))
     monkeypatch.setattr(chunks, "_QUIET", 0.001)
     job, run_next = scripted(app, "a", "b")
-    run_next()
     events = sse(job, timeout=100)
-    next(events)
+    assert list(islice(events, 2)) == [COMMENT] * 2
 
     now[0] = 90
-    next(events)
+    run_next()
+    next(event for event in events if event != COMMENT)
     assert next(events) == COMMENT
     now[0] = 150
 

@@ -43,6 +43,17 @@ def test_a_long_stream_shows_its_end_and_is_read_once(app, monkeypatch):
     assert len(offsets) == len(set(offsets)) > 4
 
 
+def test_a_short_answer_replaces_a_long_one(app):
+    job, run_next = scripted(app, ["x" * 1000] * 100, "ab")
+    tails = tails_of(app, job)
+
+    for _ in range(2):
+        run_next()
+        shown = tails.read().first
+
+    assert shown == [("words", 2, "ab", False)]
+
+
 def test_a_stream_that_begins_behind_a_checkpoint_of_another_is_whole(app):
     late = Stream[str]("late")
 

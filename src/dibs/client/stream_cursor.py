@@ -31,7 +31,6 @@ class StreamCursor:
         #: The job that does the work.
         self._job: str | None = None
         self._views: dict[str, StreamView] = {}
-        self._opened: Opened | None = None
 
     @property
     def is_placed(self) -> bool:
@@ -75,13 +74,11 @@ class StreamCursor:
 
     def _apply(self, job: str, entry: Entry | None) -> None:
         if isinstance(entry, Opened):
-            self._opened = entry
             for view in self._views.values():
                 view.apply(entry)
-        elif isinstance(entry, Written) and self.stream in (None, entry.stream) and self._opened is not None:
+        elif isinstance(entry, Written) and self.stream in (None, entry.stream):
             if entry.stream not in self._views:
                 self._views[entry.stream] = StreamView(job, entry.stream)
-                self._views[entry.stream].apply(self._opened)
             self._views[entry.stream].apply(entry)
 
     def _take(self) -> dict[str, Change]:
