@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Checkpoint, Dibs, Snooze, Stream
+from dibs import AccessRefused, Checkpoint, Dibs, Snooze, Stream
 from dibs.brokers.tables import journal as table
 from dibs.cli.output.stream_format import StreamPrinter
 from dibs.dashboard.source import DataSource
@@ -14,6 +14,8 @@ from dibs.model.stream_view import Change
 from dibs.operations.stream_text import as_text
 from tests.support.streams import HOUR, run, say, scripted
 
+LONG = [f"{number:01000}" for number in range(2000)]
+
 
 @pytest.fixture
 def app():
@@ -22,36 +24,68 @@ def app():
 
 
 def tails_of(app, job):
-    return StreamTails(lambda: app.broker.ledger, job.id)
+    """Return a function that reads as a page does."""
+    tails = StreamTails()
+    return lambda: tails.read(app.broker.ledger, job.info())
 
 
-def test_a_long_stream_shows_its_end_and_is_read_once(app, monkeypatch):
-    items = [f"{number:01000}" for number in range(2000)]
-    job, run_next = scripted(app, items, [*items[:1990], "other"])
-    tails, offsets, read_pages = tails_of(app, job), [], table.read_pages
-    monkeypatch.setattr(table, "read_pages", lambda *a, **k: offsets.extend(a[1]) or read_pages(*a, **k))
-
-    run_next()
-    (first,) = tails.read().first
-    run_next()
-    (second,) = tails.read().first
-
-    assert first == ("words", 2000, "".join(items)[-LONGEST:], True)
-    assert (second.length, second.is_cut) == (1991, True)
-    assert "".join([*items[:1990], "other"]).endswith(second.text)
-    assert len(second.text) > LONGEST // 2
-    assert len(offsets) == len(set(offsets)) > 4
+@pytest.fixture
+def offsets(monkeypatch):
+    """The offset of each page that is read."""
+    found, read_pages = [], table.read_pages
+    monkeypatch.setattr(
+        table, "read_pages", lambda *a, **k: found.extend(at for _, at in a[1]) or read_pages(*a, **k)
+    )
+    return found
 
 
-def test_a_short_answer_replaces_a_long_one(app):
-    job, run_next = scripted(app, ["x" * 1000] * 100, "ab")
-    tails = tails_of(app, job)
+def test_a_long_stream_shows_its_end_and_each_entry_is_read_once(app, offsets):
+    job, run_next = scripted(app, LONG, [*LONG, "more"])
+    tails, shown = tails_of(app, job), []
 
     for _ in range(2):
         run_next()
-        shown = tails.read().first
+        shown += tails().first
 
-    assert shown == [("words", 2, "ab", False)]
+    assert shown == [
+        ("words", 2000, "".join(LONG)[-LONGEST:], True),
+        ("words", 2001, "".join([*LONG, "more"])[-LONGEST:], True),
+    ]
+    assert len(offsets) == len(set(offsets)) > 4
+
+
+@pytest.mark.parametrize("later", [["a", "b"], LONG[:1000], [*LONG[:1990], "x"]], ids=["other", "half", "last"])
+def test_after_a_later_run_an_open_page_and_a_new_one_show_the_end_of_its_items(app, later):
+    job, run_next = scripted(app, LONG, later)
+    tails, text = tails_of(app, job), "".join(later)
+    run_next()
+    tails()
+
+    run_next()
+
+    assert (
+        tails().first == tails_of(app, job)().first == [("words", len(later), text[-LONGEST:], len(text) > LONGEST)]
+    )
+
+
+def test_the_places_of_the_jobs_that_were_shown_last_are_kept(app, offsets, monkeypatch):
+    monkeypatch.setattr("dibs.dashboard.stream_tails._JOBS", 2)
+    tails, jobs = StreamTails(), [run(app, say, "a").info() for _ in range(3)]
+
+    for number in (0, 1, 0, 2, 0, 1):
+        tails.read(app.broker.ledger, jobs[number])
+
+    assert [offset > 0 for offset in offsets] == [False, False, True, False, True, False]
+
+
+def test_a_role_that_cannot_read_the_journal_loses_only_the_streams(app, monkeypatch):
+    def refuse(*_, **__):
+        raise AccessRefused("permission denied")
+
+    job = run(app, say)
+    monkeypatch.setattr(table, "read_pages", refuse)
+
+    assert tails_of(app, job)() == ([], 0, "permission denied")
 
 
 def test_a_stream_that_begins_behind_a_checkpoint_of_another_is_whole(app):
@@ -68,7 +102,7 @@ def test_a_stream_that_begins_behind_a_checkpoint_of_another_is_whole(app):
     app.control.retry(job.id)
     app.drain()
 
-    assert [(each.name, each.text) for each in tails_of(app, job).read().first] == [("words", "01"), ("late", "x")]
+    assert [(each.name, each.text) for each in tails_of(app, job)().first] == [("words", "01"), ("late", "x")]
 
 
 def test_a_new_job_with_an_old_id_shows_its_own_output(app, dibs_sandbox):

@@ -42,8 +42,8 @@ class StreamCursor:
         """What it follows, for a message."""
         return f"{'the streams' if self.stream is None else f'stream {self.stream!r}'} of job {self.job_id}"
 
-    def read(self, page: JournalPage) -> dict[str, Change]:
-        """Apply the page at `offset`, and return the changes by stream.
+    def read(self, page: JournalPage) -> None:
+        """Apply the page at `offset`.
 
         Raises:
             ResultNotKept: entries are missing.
@@ -61,16 +61,27 @@ class StreamCursor:
             self.offset += len(data)
             self._resume()
         self.is_behind = self.offset < page.size_bytes
-        has_gap = self._sequencer.has_gap or any(view.has_gap for view in self._views.values())
-        if not self.is_behind and (has_gap or self._resumed is not None):
-            raise self._gone() if has_gap else self._bad_id()
+        if not self.is_behind and (self._has_gap() or self._resumed is not None):
+            raise self._gone() if self._has_gap() else self._bad_id()
         self.end = None if self.is_behind else page.end
-        return {} if has_gap and self._resumed is None else self._take()
+        if self.end is not None:
+            for view in self._views.values():
+                view.finish()
+
+    def take(self) -> dict[str, Change]:
+        """Return the changes since the last call, by stream. Behind a gap they wait for a run that closes it."""
+        if self._has_gap() and self._resumed is None:
+            return {}
+        changes = {name: change for name, view in self._views.items() if (change := view.take()) is not None}
+        return changes if self._resumed is None else {}
 
     def position(self) -> str:
         """Return the id of the chunk with the last change. The cursor must follow one stream."""
         (view,) = self._views.values()
         return str(view.position(self.offset))
+
+    def _has_gap(self) -> bool:
+        return self._sequencer.has_gap or any(view.has_gap for view in self._views.values())
 
     def _apply(self, job: str, entry: Entry | None) -> None:
         if isinstance(entry, Opened):
@@ -80,15 +91,6 @@ class StreamCursor:
             if entry.stream not in self._views:
                 self._views[entry.stream] = StreamView(job, entry.stream)
             self._views[entry.stream].apply(entry)
-
-    def _take(self) -> dict[str, Change]:
-        changes = {}
-        for name, view in self._views.items():
-            if self.end is not None:
-                view.finish()
-            if (change := view.take()) is not None and self._resumed is None:
-                changes[name] = change
-        return changes
 
     def _resume(self) -> None:
         if (resumed := self._resumed) is not None and self.offset >= resumed.offset:

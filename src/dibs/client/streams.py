@@ -122,7 +122,8 @@ class Reader:
         if page is None:
             raise self._unknown()
         try:
-            self.changes = self.cursor.read(page)
+            self.cursor.read(page)
+            self.changes = self.cursor.take()
         except BaseException as error:
             is_ours = isinstance(error, ResultNotKept | BadOption)
             self._error = error if is_ours else UsageError("This iterator was interrupted. Make a new one.")

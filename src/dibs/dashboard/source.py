@@ -8,7 +8,6 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable, Collection, Hashable, Iterable
 from contextlib import closing
-from functools import lru_cache
 from typing import TYPE_CHECKING, TypeVar, Unpack
 
 import msgspec
@@ -57,8 +56,6 @@ T = TypeVar("T")
 _ANSWERS = 64
 #: The most flows and lists of flows that are kept. A flow has the ids of all its jobs.
 _FLOWS = 16
-#: The most jobs whose place in the journal is kept.
-_FOLLOWED = 32
 
 
 class DataSource:
@@ -73,7 +70,7 @@ class DataSource:
         self._recorded_tasks = TaskNames()
         self._answers = CachedByKey(size=_ANSWERS)
         self._flows = CountsByKey(self.why_late, size=_FLOWS)
-        self._tails = lru_cache(_FOLLOWED)(self._follow)
+        self._tails = StreamTails()
         self.limits = Cached(lambda: read_limits(self.broker, state_of(app).gating.limits))
         #: The time of the read, and all schedules.
         self.schedule_list = Cached(lambda: (now_ms(), list(app.schedules)))
@@ -257,11 +254,7 @@ class DataSource:
     def streams(self, job: JobInfo) -> ShownStreams:
         """Return the last items of a job's streams, unless they are hidden."""
         is_hidden = self.hides_arguments or job.is_private
-        return ShownStreams([]) if is_hidden else self._tails(job.id, job.enqueued).get()
-
-    def _follow(self, job_id: str, enqueued: int | None) -> Cached[ShownStreams]:
-        del enqueued  # it tells a new job from an earlier one with the same id
-        return Cached(StreamTails(lambda: self.ledger, job_id).read)
+        return ShownStreams([]) if is_hidden else self._tails.read(self.ledger, job)
 
     def place(self, job: JobInfo) -> FlowPlace:
         """Return a job's place in its flow."""

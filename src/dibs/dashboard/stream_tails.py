@@ -1,30 +1,40 @@
-"""The ends of a job's streams, as its page shows them. Each update of the page reads only the new entries."""
+"""The ends of a job's streams, as its page shows them. An update of the page reads only the new entries.
+
+Only the shown text is kept. So if a later run replaces items, the journal is read again.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import threading
 from itertools import islice
 from typing import NamedTuple
 
 from dibs.client.stream_cursor import StreamCursor
 from dibs.dashboard.wording import LONGEST
-from dibs.errors import ResultNotKept
+from dibs.errors import AccessRefused, ResultNotKept
+from dibs.ledger.job_info import JobInfo
 from dibs.ledger.ledger import Ledger
-from dibs.model.stream_view import Change
 from dibs.operations.stream_text import as_text
 
 #: The most streams that a page shows.
 _STREAMS = 20
+#: The most jobs whose place in the journal is kept. Each viewer may watch another one.
+_JOBS = 256
 
 
 class ShownStream(NamedTuple):
     """One stream on a page."""
 
     name: str
-    length: int
+    length: int = 0
     #: That of the last items, and whether it lacks the stream's beginning.
-    text: str
-    is_cut: bool
+    text: str = ""
+    is_cut: bool = False
+
+    def extended(self, items: list[bytes]) -> ShownStream:
+        """Return it with further items."""
+        text = self.text + as_text(items, self.text)
+        return ShownStream(self.name, self.length + len(items), text[-LONGEST:], self.is_cut or len(text) > LONGEST)
 
 
 class ShownStreams(NamedTuple):
@@ -36,53 +46,57 @@ class ShownStreams(NamedTuple):
     trouble: str | None = None
 
 
-class _Tail:
-    """The last items of a stream: no more than it takes to have `LONGEST` bytes."""
+class StreamTails:
+    """The streams of the jobs that were shown last. Thread-safe: a thread takes a job's state out while it reads."""
 
     def __init__(self) -> None:
-        self._start = 0
-        self._items: list[bytes] = []
+        self._lock = threading.Lock()
+        #: By id and time of the enqueue, because a new job can have an old id.
+        self._jobs: dict[tuple[str, int | None], _JobTails] = {}
 
-    def apply(self, change: Change) -> None:
-        self._start = min(self._start, change.start)
-        self._items[change.start - self._start :] = change.items
-        cut, size_bytes = len(self._items), 0
-        while cut and size_bytes < LONGEST:
-            cut -= 1
-            size_bytes += len(self._items[cut])
-        self._start += cut
-        del self._items[:cut]
-
-    def show(self, name: str) -> ShownStream:
-        text = as_text(self._items)
-        return ShownStream(name, self._start + len(self._items), text[-LONGEST:], bool(self._start or text[LONGEST:]))
-
-
-class StreamTails:
-    """Follows all streams of one job. One thread at a time may use it."""
-
-    def __init__(self, ledger: Callable[[], Ledger], job_id: str) -> None:
-        self._ledger = ledger
-        self._cursor = StreamCursor(job_id, None)
-        self._tails: dict[str, _Tail] = {}
-
-    def read(self) -> ShownStreams:
-        """Read the journal to its end."""
+    def read(self, ledger: Ledger, job: JobInfo) -> ShownStreams:
+        """Read a job's journal to its end."""
+        key = job.id, job.enqueued
+        with self._lock:
+            tails = self._jobs.pop(key, None) or _JobTails(job.id)
         try:
-            self._advance()
-        except ResultNotKept as error:  # a later run may write everything again
-            self._cursor, self._tails = StreamCursor(self._cursor.job_id, None), {}
+            if not tails.extend(ledger):
+                tails = _JobTails(job.id)
+                tails.extend(ledger)
+        except (ResultNotKept, AccessRefused) as error:  # a role may have all that the rest of the page needs
             return ShownStreams([], trouble=str(error))
-        first = [tail.show(name) for name, tail in islice(self._tails.items(), _STREAMS)]
-        return ShownStreams(first, len(self._tails) - len(first))
+        shown = tails.show()
+        with self._lock:
+            self._jobs[key] = tails
+            if len(self._jobs) > _JOBS:
+                del self._jobs[next(iter(self._jobs))]
+        return shown
 
-    def _advance(self) -> None:
+
+class _JobTails:
+    def __init__(self, job_id: str) -> None:
+        self._cursor = StreamCursor(job_id, None)
+        #: None for a stream that is not shown.
+        self._streams: dict[str, ShownStream | None] = {}
+
+    def extend(self, ledger: Ledger) -> bool:
+        """Add the new items. Return False if shown ones were replaced, which makes this object useless."""
         cursor = self._cursor
         while True:
             request = cursor.job_id, cursor.offset
-            if (page := self._ledger().journal_pages([request]).get(request)) is None:
-                return
-            for name, change in cursor.read(page).items():
-                self._tails.setdefault(name, _Tail()).apply(change)
+            if (page := ledger.journal_pages([request]).get(request)) is None:
+                return True
+            cursor.read(page)
             if not cursor.is_behind:
-                return
+                break
+        for name, change in cursor.take().items():
+            shown = self._streams.setdefault(name, ShownStream(name) if len(self._streams) < _STREAMS else None)
+            if shown is not None:
+                if change.start != shown.length:
+                    return False
+                self._streams[name] = shown.extended(change.items)
+        return True
+
+    def show(self) -> ShownStreams:
+        first = list(filter(None, islice(self._streams.values(), _STREAMS)))
+        return ShownStreams(first, len(self._streams) - len(first))
