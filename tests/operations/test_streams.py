@@ -2,6 +2,7 @@
 
 from contextlib import closing
 
+import msgspec
 import pytest
 
 from dibs import AccessRefused, Checkpoint, Dibs, Snooze, Stream
@@ -128,6 +129,15 @@ def test_text_is_joined_and_each_other_item_has_a_line():
     items = [b'"a"', b'""', b"1", b"null", b'"b"', b'"c\\n"', b'{"dibs-secret":"0123abcd:gAAAAAx"}', b'"\xff']
 
     assert as_text(items) == 'a\n1\nnull\nbc\n<secret, key 0123abcd>\n"\ufffd\n'
+
+
+def test_the_text_of_a_model_stays_readable_and_controls_nothing():
+    ordinary = "10\xa0km\u202f\U0001f469\u200d\U0001f4bb\U0001fae9 \u0645\u06cc\u200c\u0631\u0648\u0645\u200f\t\n"
+    items = [ordinary, "a\r", "\n\r\x1b\x9b\u202e\u2066", ["\x9b"]]
+
+    text = as_text(map(msgspec.json.encode, items))
+
+    assert text == ordinary + 'a\n\\r\\x1b\\x9b\\u202e\\u2066\n["\\x9b"]\n'
 
 
 def test_a_terminal_gets_no_codes_and_a_heading_for_each_break_in_the_text(capsys):

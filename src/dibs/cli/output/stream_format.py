@@ -35,7 +35,7 @@ class StreamPrinter:
             kept = f"all after the first {change.start:,}" if change.start else "all"
             remark = f": a later run has replaced {kept} of its items" if is_replacing else ""
             self.end_line()
-            self._print(f"==> {stream}{remark} <==\n")
+            self._print(f"==> {visible(stream)}{remark} <==\n")
         self._stream, self._lengths[stream] = stream, change.start + len(change.items)
         self._print(as_text(change.items, self._last_sign))
 
@@ -45,5 +45,5 @@ class StreamPrinter:
             self._print("\n")
 
     def _print(self, text: str) -> None:
-        print(visible(text.replace("\r\n", "\n")), end="", flush=True)
+        print(text, end="", flush=True)
         self._last_sign = text[-1:] or self._last_sign
