@@ -113,6 +113,31 @@ def test_a_run_continues_behind_the_items_of_its_checkpoint(app):
     assert read(run(app, pages)) == ["1 of run 0", "2 of run 1", "3 of run 1"]
 
 
+@pytest.mark.parametrize(("other", "items"), [(0, "abc"), (1, "ababc")])
+def test_a_run_whose_checkpoints_all_have_their_first_values_writes_from_the_start(app, other, items):
+    def letters(*, done: Checkpoint[float] = Checkpoint(0), second: Checkpoint[int] = Checkpoint(0)):
+        second.save(other)
+        for number in range(int(done.value), 3):
+            if (number, current_job().snoozes) == (2, 0):
+                done.save(0.0)
+                raise Snooze(0)
+            say("abc"[number])
+            done.save(number + 1)
+
+    assert read(run(app, letters)) == list(items)
+
+
+@pytest.mark.parametrize(("step", "items"), [(0, "03"), (1, "0123")])
+def test_only_a_save_that_changes_a_value_keeps_the_items_before_it(app, step, items):
+    def poll(*, state: Checkpoint[int] = Checkpoint(0)):
+        say(str(number := current_job().snoozes))
+        state.save(1 + step * number)
+        if number < 3:
+            raise Snooze(0)
+
+    assert read(run(app, poll)) == list(items)
+
+
 def test_a_job_whose_checkpoint_was_renamed_writes_from_the_start(app):
     def before(*, page: Checkpoint[int] = Checkpoint(0)):
         say("old")

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-from dibs import Checkpoint, Dibs, Limit, UsageError
+from dibs import Checkpoint, Dibs, Limit, Snooze, UsageError
 from tests.support.evidence import events, record
 from tests.support.streams import WORDS
 
@@ -26,13 +26,15 @@ def is_told(word):
 
 
 def script(key, *runs):
-    """Write the letters of this run. At "." wait for the file with the run's number, and at "!" exit."""
+    """Write the letters of this run. At "." wait for the file with the run's number, at "?" snooze, at "!" exit."""
     number = begin(key)
     for letter in runs[number - 1]:
         while letter == "." and not is_told(str(number)):
             time.sleep(0.01)
         if letter == "!":
             os._exit(7)
+        if letter == "?":
+            raise Snooze(0)
         if letter != ".":
             WORDS.write(letter)
     record(LOG, "end", key)
@@ -72,6 +74,7 @@ def make_app(url, namespace):
     for function in (script, ascript, counting, threaded):
         app.task(name=function.__name__)(function)
     app.task(name="limited", limit=Limit("many", running=10))(script)
+    app.task(name="brittle", on_crash="bury")(script)
     return app
 
 

@@ -5,11 +5,12 @@ import signal
 import pytest
 
 from dibs import JobFailed
+from dibs.model.journal import decode
 from tests.features.lost_workers import PORT
 from tests.features.stream_workers import assert_counted, await_run, stage_fixture  # noqa: F401
 from tests.support.proxy import Proxy
 from tests.support.streams import Follower, read
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, until
 
 ON_SERVERS = pytest.mark.parametrize("shared_world", ["postgres", "rabbitmq"], indirect=True)
 
@@ -41,6 +42,19 @@ def test_readers_end_with_the_last_run_after_a_kill_and_a_stop(stage):
     crashing.await_items("a", "b")
     stage.tell(1)
     assert crashing.finish() == []
+
+
+def test_a_last_run_that_crashes_before_it_writes_leaves_no_items(stage):
+    stage.start_worker()
+    job = stage.app.tasks["brittle"].enqueue("silent", "ab?", ".!")
+    reader = Follower(job)
+    reader.await_items("a", "b")
+    stage.await_events("start", 2)
+    until(lambda: len({decode(entry).run for entry in stage.app.broker.ledger.journal(job.id)}) == 2)
+
+    stage.tell(2)
+
+    assert (reader.finish(), job.status()) == ([], "dead")
 
 
 @ON_SERVERS

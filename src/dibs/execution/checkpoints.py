@@ -43,8 +43,10 @@ class Saver:
         self._lock = allocate_lock()
         self._restored = saved = read_saved(message.headers)
         values = {name: bytes(data) for name, data in saved.values.items() if name in signature.checkpoints}
+        # With only the defaults, the task cannot tell this run from a first one, and writes everything again.
+        continues = saved.written and not all(map(self._is_default, values, values.values()))
         #: The JSON of each saved value, the number of changes, and `Saved.written`. They are replaced together.
-        self._state = values, 0, saved.written if values else {}
+        self._state = values, 0, saved.written if continues else {}
         #: The type of each checkpoint's last value. A change on the way through JSON is reported for each new type.
         self._types: dict[str, type] = {}
         #: The monotonic time of the run's first change.
@@ -60,6 +62,13 @@ class Saver:
         self.watch = watch
         if self._restored.written:
             watch.open_journal(self._message, self._state[2])
+
+    def _is_default(self, name: str, data: bytes) -> bool:
+        try:
+            default = self._signature.encode_checkpoint(name, self._signature.checkpoints[name].value, may_warn=False)
+        except BadArguments:
+            return False
+        return bool(codec.decode(data) == codec.decode(default))
 
     def _restore(self, name: str) -> Any:
         if (data := self._state[0].get(name)) is None:

@@ -274,6 +274,7 @@ class Call(msgspec.Struct, frozen=True):
             self.saver.begin(watch)
         if JOURNAL in self.message.headers:  # readers must learn of this run even if it writes nothing
             watch.open_journal(self.message, {})
+            watch.send_journal()
 
     def finish(self, result: Any) -> Any:
         """Prepare a fan-out inside the `around` hooks, whose context `on_enqueue` must see."""

@@ -150,7 +150,7 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
         return self._link.must_interrupt or self._number in self._link.lost
 
     def open_journal(self, message: Message, lengths: Mapping[str, int]) -> JournalWriter:
-        """Return the run's journal. Its first entry leaves with the first items, or at the end of the run."""
+        """Return the run's journal. Its first entry leaves with `send_journal`, or at the end of the run."""
         from dibs.model.journal_writer import JournalWriter  # noqa: PLC0415 -- most jobs have no journal
 
         with self._masked(), self._sender.opening.get():
