@@ -1,7 +1,6 @@
 """Queues without jobs add no work: as many statements, and as many steps of SQLite or rows of PostgreSQL."""
 
 import sqlite3
-from contextlib import nullcontext
 from itertools import count
 
 import pytest
@@ -17,7 +16,7 @@ from dibs.cli.main import main
 from dibs.ledger.periods import window
 from dibs.model.message import now_ms
 from dibs.outcome import Dead
-from tests.support.sql_tables import ROWS_READ
+from tests.support.sql_tables import work_of
 from tests.support.waiting import job, receive
 
 EMPTY = 1000
@@ -38,23 +37,6 @@ def broker(world):
 
 def add_empty_queues(broker):
     broker.declare([Queue(name=f"export-{number}") for number in range(EMPTY)])
-
-
-def work_of(broker, act, monkeypatch):
-    """Run `act` with one session for the whole broker, and return a measure of the database's work."""
-    with broker._engine.session() as session, monkeypatch.context() as patch:
-        connection = session.connection
-        patch.setattr(type(broker._engine), "session", lambda *_, **__: nullcontext(session))
-        if isinstance(connection, sqlite3.Connection):
-            steps = []
-            connection.set_progress_handler(lambda: steps.append(1), 1)
-            act(broker, session)
-            connection.set_progress_handler(None, 1)
-            return len(steps)
-        with connection.transaction():
-            (before,) = connection.execute_verbatim(ROWS_READ).fetchone()
-            act(broker, session)
-            return connection.execute_verbatim(ROWS_READ).fetchone()[0] - before
 
 
 def count_depths(broker, session):

@@ -18,13 +18,15 @@ from dibs.model.journal import with_offsets
 
 #: The entries of a job without the header are those of an earlier job with its id, which an older version deleted.
 HAS_HEADER = f"""coalesce(headers, '') LIKE '%"{JOURNAL}":%'"""
+#: After an ANALYZE of few journals, SQLite would read the whole table.
+BY_KEY = "dibs_journal INDEXED BY sqlite_autoindex_dibs_journal_1"
 #: The offset at which the journal of `id` ends.
 _END = "coalesce((SELECT start + length(data) FROM dibs_journal WHERE job = id ORDER BY start DESC LIMIT 1), 0)"
 WANTED = """
 SELECT key AS place, json_extract(value, '$[0]') AS asked, json_extract(value, '$[1]') AS seen FROM json_each(?1)
 """
 JOB = f"JOIN (SELECT id, queue, task, state, due, (?2 = 1 OR {HAS_HEADER}) AS counts FROM dibs_jobs) ON id = asked"
-ENTRIES = f"LEFT JOIN dibs_journal ON counts AND job = id AND start >= seen AND start < seen + {PAGE_BYTES}"
+ENTRIES = f"LEFT JOIN {BY_KEY} ON counts AND job = id AND start >= seen AND start < seen + {PAGE_BYTES}"
 # Served by the index of the ids, and by the primary key. As one statement, it needs no snapshot.
 PAGES = f"""
 SELECT place, id, queue, task, CASE WHEN state = {DELAYED} AND due = {STALLED} THEN {DEAD} ELSE state END,
@@ -33,10 +35,10 @@ FROM ({WANTED}) AS wanted CROSS {JOB} {ENTRIES}
 """
 _ADD = "INSERT INTO dibs_journal (job, start, data) VALUES (?, ?, ?) ON CONFLICT DO NOTHING"
 # Served by the primary key, and the next two also by the index of the ids.
-_DELETE = "DELETE FROM dibs_journal WHERE job IN (SELECT value FROM json_each(?))"
-DELETE_VOID = f"{_DELETE} AND NOT coalesce((SELECT {HAS_HEADER} FROM dibs_jobs WHERE id = job), false)"
+DELETE = f"DELETE FROM {BY_KEY} WHERE job IN (SELECT value FROM json_each(?))"
+DELETE_VOID = f"{DELETE} AND NOT coalesce((SELECT {HAS_HEADER} FROM dibs_jobs WHERE id = job), false)"
 _IS_ORPHAN = "(SELECT 1 FROM dibs_jobs WHERE id = job) IS NULL"
-DELETE_ORPHANS = f"{_DELETE} AND {_IS_ORPHAN}"
+DELETE_ORPHANS = f"{DELETE} AND {_IS_ORPHAN}"
 # Served by dibs_journal_first.
 NEXT_JOBS = f"SELECT job, {_IS_ORPHAN} FROM dibs_journal WHERE start = 0 AND job > ? ORDER BY job LIMIT ?"
 
@@ -92,7 +94,7 @@ def add(connection: Connection, job_id: str, entries: Iterable[bytes], offset: i
 
 def delete(connection: Connection, ids: Collection[str]) -> None:
     """Delete the journals of these jobs."""
-    connection.execute(_DELETE, (json.dumps(list(ids)),))
+    connection.execute(DELETE, (json.dumps(list(ids)),))
 
 
 def delete_void(connection: Connection, ids: Collection[str]) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 from collections.abc import Collection
 
-from dibs.brokers.tables import tags
+from dibs.brokers.tables import journal, tags
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import CANCELLED, DONE
 
@@ -31,7 +31,6 @@ _FORGET_RUNS = "DELETE FROM dibs_runs WHERE job IN (SELECT value FROM json_each(
 _FORGET_NOTES = "DELETE FROM dibs_notes WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_MERGES = "DELETE FROM dibs_merges WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_LETTERS = "DELETE FROM dibs_letters WHERE letter IN (SELECT value FROM json_each(?))"
-_FORGET_JOURNALS = "DELETE FROM dibs_journal WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_BODIES = "DELETE FROM dibs_bodies WHERE job IN (SELECT value FROM json_each(?))"
 
 
@@ -68,7 +67,7 @@ def forget(connection: Connection, ids: Collection[str]) -> None:
     if has_bodies:
         connection.execute(_FORGET_BODIES, (json.dumps(list(ids)),))
     if has_journals:
-        connection.execute(_FORGET_JOURNALS, (json.dumps(list(ids)),))
+        journal.delete(connection, ids)
 
 
 def forget_lives(connection: Connection, ids: Collection[str]) -> None:

@@ -25,8 +25,10 @@ _PAGES = swap(swap(swap(journal.PAGES, journal.WANTED, _WANTED), journal.JOB, _J
 
 REPLACED = {
     journal.PAGES: _PAGES,
+    journal.NEXT_JOBS: swap(journal.NEXT_JOBS, "dibs_jobs", "dibs_calls"),
+    journal.DELETE: swap(journal.DELETE, journal.BY_KEY, "dibs_journal"),
     **{
-        shared: swap(shared, "dibs_jobs", "dibs_calls")
-        for shared in (journal.DELETE_VOID, journal.DELETE_ORPHANS, journal.NEXT_JOBS)
+        shared: swap(swap(shared, journal.BY_KEY, "dibs_journal"), "dibs_jobs", "dibs_calls")
+        for shared in (journal.DELETE_VOID, journal.DELETE_ORPHANS)
     },
 }
