@@ -54,10 +54,11 @@ class Server(Protocol):
 
 
 class Servers:
-    """The servers of one run."""
+    """The servers of one run. The settings are PostgreSQL's."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, **settings: str) -> None:
         self._folder = folder
+        self._settings = settings
         self._running: dict[Store, Server] = {}
 
     def get(self, store: Store) -> Server:
@@ -65,7 +66,7 @@ class Servers:
         if store not in self._running:
             makers: dict[Store, Callable[[Path], Server]] = {
                 Store.SQLITE: Files,
-                Store.POSTGRESQL: lambda _folder: PostgreSQL(),
+                Store.POSTGRESQL: lambda _folder: PostgreSQL(**self._settings),
                 Store.RABBITMQ: RabbitMQ,
                 Store.REDIS: Redis,
             }
@@ -122,10 +123,10 @@ class Files(Server):
 class PostgreSQL(Server):
     """One server with the default durability and memory, and a database for each measurement."""
 
-    def __init__(self) -> None:
+    def __init__(self, **settings: str) -> None:
         self._stack = contextlib.ExitStack()
         self._node = self._stack.enter_context(
-            PostgresNode(fsync="on", full_page_writes="on", shared_buffers="128MB")
+            PostgresNode(fsync="on", full_page_writes="on", shared_buffers="128MB", **settings)
         )
         self._databases = 0
 
