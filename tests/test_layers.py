@@ -50,6 +50,7 @@ LAYERS = {
     "dibs.execution": 7,
     "dibs.embedded": 7,
     "dibs.app": 8,
+    "dibs.steps": 8,
     "dibs.otel": 9,
     "dibs.sentry": 9,
     "dibs.worker": 9,

@@ -44,7 +44,7 @@ from dibs.errors import (
 from dibs.execution.hooks import JobCall
 from dibs.header import Header
 from dibs.job import Ended, Job, Prepared
-from dibs.ledger.job_info import JobInfo, Page, Progress, RunInfo
+from dibs.ledger.job_info import JobInfo, Page, Progress, RunInfo, StepInfo
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.limit import Limit, Unique
 from dibs.model.backoff import Backoff
@@ -93,6 +93,7 @@ _LAZY = {
     "TaskReport": "ledger.task_sums",
     "TaskStats": "ledger.task_sums",
     "TickInfo": "schedules.info",
+    "step": "steps",
 }
 #: Submodules that a program can use after a bare `import dibs`. `control` and `operations.schedules` load them all.
 _LAZY_MODULES = ("control", "operations")
@@ -110,6 +111,7 @@ if typing.TYPE_CHECKING:
     from dibs.operations.schedules import Schedules
     from dibs.schedules.info import ScheduleInfo, TickInfo
     from dibs.secret import Secret as Secret
+    from dibs.steps import step as step
     from dibs.stream import Chunk as Chunk
     from dibs.stream import Stream as Stream
 else:  # a type checker that saw `__getattr__` would accept every misspelled name
@@ -129,7 +131,7 @@ else:  # a type checker that saw `__getattr__` would accept every misspelled nam
 
 __version__ = _VERSION
 
-# `Secret`, `Stream` and `Chunk` are public too, but `import *` must not replace those of other libraries.
+# `Secret`, `Stream`, `Chunk` and `step` are public too, but `import *` must not replace those of other libraries.
 __all__ = [
     "AccessRefused",
     "AppNotFound",
@@ -201,6 +203,7 @@ __all__ = [
     "SecretError",
     "Snooze",
     "StackFrame",
+    "StepInfo",
     "StoreGone",
     "StoreUnusable",
     "Task",

@@ -8,6 +8,7 @@ import inspect
 import sys
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
@@ -32,6 +33,7 @@ from dibs.model.selection import EVERY, Selection
 from dibs.operations.actions import impact
 from dibs.operations.actions.audit import as_one_action, count_others, counted, describe_filters, read_audit, record
 from dibs.operations.actions.cancelling import cancel
+from dibs.operations.actions.forgetting import check_saved, find_saved, read_names
 from dibs.operations.actions.purging import purge
 from dibs.operations.actions.rescheduling import pause_task, resume_task, spread
 from dibs.operations.actions.retry_now import retry
@@ -227,6 +229,7 @@ class Control:
         *ids: str | UUID | Iterable[str | UUID],
         all: bool = False,  # noqa: A002
         per_second: float | None = None,
+        forget_steps: str | Iterable[str] = (),
         **filters: Unpack[DeadFilters],
     ) -> int:
         """Requeue dead letters with the same id and attempt 1, and return their number.
@@ -235,16 +238,22 @@ class Control:
             ids, filters: as in `dead`.
             all: True selects every dead letter.
             per_second: spread the starts by delays, at this rate over all queues. The call does not wait for them.
+            forget_steps: the names of steps that the jobs must call again. They keep their other saved results.
 
         Raises:
-            BadOption: no id or filter is given, or one is None, empty or invalid. Nothing was changed.
+            BadOption: no id or filter is given, or one is None, empty or invalid. Or no selected job has saved one
+                of `forget_steps`. Nothing was changed.
             UnknownQueue: `queue` does not exist.
         """
         selection, starts = _select_strictly(ids, filters, is_all=all), spread(per_second)
-        note = "" if per_second is None else f"{float(per_second):g} per second"
-        return self._change_dead(
-            "replay", selection, filters, lambda name: self._broker.replay(name, selection, starts=starts), note
-        )
+        broker, notes = self._broker, [] if per_second is None else [f"{float(per_second):g} per second"]
+        replay = partial(broker.replay, starts=starts)
+        if forgets := read_names(forget_steps):
+            saved = self._in_each(filters.get("queue"), lambda name: find_saved(broker, name, selection, forgets))
+            check_saved(forgets, saved)
+            replay = partial(replay, forgets=forgets)
+            notes.append(f"without the steps {' '.join(sorted(forgets))}")
+        return self._change_dead("replay", selection, filters, lambda name: replay(name, selection), ", ".join(notes))
 
     def retry(
         self,

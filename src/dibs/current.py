@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable, Mapping, Sequence, Sized
+from collections.abc import Callable, Generator, Mapping, Sequence, Sized
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future  # it imports logging, and `import dibs` must be fast
 
     from dibs.model.arguments import Parameters
-    from dibs.model.journal_writer import JournalWriter
+    from dibs.model.journal_writer import FinishedStep, JournalWriter
 else:
     Parameters = lazy_type("dibs.model.arguments", "Parameters")
 
@@ -52,12 +52,19 @@ class BlockingCalls(Protocol):
 class Watch(Protocol):
     """The worker's side of one run: it interrupts the run, tracks the job's claim, and records progress and logs."""
 
-    #: Whether a save has raised `JobInterrupted`. The job is then requeued, however the run ends.
+    #: Whether a save or a step has raised `JobInterrupted`. The job is then requeued, however the run ends.
     is_interrupted_at_save: bool
     #: See `Scheme.is_lost_early`. The task may have ended early, in the belief that this does not count.
     may_have_given_up: bool
     #: Set by `open_journal`.
     journal: JournalWriter | None
+    #: The `RunSteps` that `open_steps` has set, or None.
+    steps: Any
+
+    @property
+    def interrupts(self) -> bool:
+        """Whether a sandbox ends the run after each step."""
+        ...
 
     @property
     def has_ledger(self) -> bool:
@@ -124,6 +131,18 @@ class Watch(Protocol):
 
     def send_journal(self) -> None:
         """Have the journal's new entries stored soon, and before any later checkpoint or the outcome."""
+        ...
+
+    def open_steps(self, create: Callable[[Any], Any]) -> Any:
+        """Return the run's steps. The first result of `create` counts, which gets the app's `StepHost`."""
+        ...
+
+    def find_obstacle(self) -> Literal["lost", "stopping"] | None:
+        """Return why the run should start no further step."""
+        ...
+
+    def save_step(self, step: FinishedStep, on_stored: Callable[[], object]) -> Generator[float]:
+        """Store a step now. The result yields the seconds to wait for `on_stored`, which is called at most once."""
         ...
 
     def progress(self, done: float, total: float | None, note: str) -> None:
@@ -297,6 +316,18 @@ def _check_amount(name: str, amount: float) -> float:
     return float(check_number(f"progress({name}", amount, 0, _LARGEST_AMOUNT, "a number from 0 to 9007199254740992"))
 
 
+class StepOutput(NamedTuple):
+    """The step that is being called."""
+
+    #: Tells the run, because an eager job can run inside a step.
+    watch: Watch
+    #: In ms since 1970.
+    started: int
+    #: The JSON of the items that it has written, by stream.
+    items: dict[str, list[bytes]]
+
+
+IN_STEP: ContextVar[StepOutput] = ContextVar("dibs-step")
 #: The running job. Each thread and each coroutine sees its own.
 RUNNING: ContextVar[CurrentJob] = ContextVar("dibs-running-job")
 #: The runs of this process's executor, and those of each drain.

@@ -44,14 +44,16 @@ _PROPAGATOR = TraceContextTextMapPropagator()
 
 
 def instrument(app: Dibs, *, tracer_provider: TracerProvider | None = None) -> None:
-    """Create a span for each enqueue and each run of an app's jobs and raw messages.
+    """Create a span for each enqueue and each run of an app's jobs and raw messages, and for each called step.
 
     Args:
         app: the app. Call this next to its definition, so that workers call it too.
         tracer_provider: the provider of the spans. Default: the global one, which may be set later.
     """
     tracing = Tracing(app, tracer_provider)
-    hooks_of(app).install("otel", Integration(Around(tracing.process), around_send=tracing.send))
+    hooks_of(app).install(
+        "otel", Integration(Around(tracing.process), around_send=tracing.send, around_step=tracing.step)
+    )
     state_of(app).origins.record()
 
 
@@ -96,9 +98,16 @@ class Tracing:
             links=_former(origin),
         )
         _mark(message, origin, span)
+        return self._enter(span, message, is_run=True)
 
+    def step(self, message: Message, name: str) -> ExitStack:
+        """Wrap the call of a step in a span."""
+        attributes = {"dibs.step": name, "dibs.task": message.task or "", "messaging.message.id": message.id}
+        return self._enter(self._tracer.start_span(f"step {name}", attributes=attributes), message, is_run=False)
+
+    def _enter(self, span: Span, message: Message, *, is_run: bool) -> ExitStack:
         def record(_kind: object, error: BaseException | None, _traceback: object) -> None:
-            if (watch := watch_here()) is not None and watch.is_interrupted_at_save:
+            if is_run and (watch := watch_here()) is not None and watch.is_interrupted_at_save:
                 span.add_event("handover")
             elif error is not None and (snooze := find_snooze(error)) is not None:
                 span.add_event("snooze", {} if message.is_private else {"dibs.reason": str(snooze)})

@@ -183,10 +183,10 @@ class JobCancelled(BaseException):
 
 
 class JobInterrupted(BaseException):
-    """Raised by `Checkpoint.save`, after saving, if the worker is stopping or has lost the job. It is not a failure.
+    """Raised after a `Checkpoint.save`, or instead of a step, if the worker is stopping or has lost the job.
 
-    The job continues in another run, even if the task catches this. It is a `BaseException`, so that a task's own
-    `except Exception` does not swallow it. `finally` and `with` still clean up.
+    It is not a failure. The job continues in another run, even if the task catches this. It is a `BaseException`, so
+    that a task's own `except Exception` does not swallow it. `finally` and `with` still clean up.
     """
 
 

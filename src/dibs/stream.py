@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import msgspec
 
-from dibs.current import RUNNING, is_beside_job, message_of, watch_of
+from dibs.current import IN_STEP, RUNNING, is_beside_job, message_of, watch_of
 from dibs.errors import BadName, LedgerUnavailable, UsageError
 from dibs.functions.items import ItemType
 from dibs.model.values import Value
@@ -80,6 +80,8 @@ class Stream(Generic[T]):
             raise LedgerUnavailable(f"Stream {self._name!r} needs the ledger. Remove ledger=off from the URL.")
         data = self._items.encode_item(item)
         (watch.journal or watch.open_journal(message, {})).write(self._name, data)
+        if (step := IN_STEP.get(None)) is not None and step.watch is watch:
+            step.items.setdefault(self._name, []).append(data)
         watch.send_journal()
 
 
@@ -94,7 +96,7 @@ class _Typed(GenericAlias):
         kind: Any = self.__origin__
         stream = kind.__new__(kind)
         stream._name = str.__str__(name)  # noqa: SLF001 -- msgspec does not write a subclass of str
-        stream._items = ItemType(stream._name, self.__args__[0])  # noqa: SLF001
+        stream._items = ItemType(f"stream {stream._name!r}", "An item", self.__args__[0])  # noqa: SLF001
         return stream
 
 

@@ -15,11 +15,12 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.semconv._incubating.attributes import messaging_attributes
 from opentelemetry.trace import SpanKind, StatusCode
 
-from dibs import Bury, Dead, Dibs, Done, Message, Retry, RetryIn, Snooze, UnknownQueue
+from dibs import Bury, Dead, Dibs, Done, Message, Retry, RetryIn, Snooze, UnknownQueue, step
 from dibs.app import hooks_of
 from dibs.otel import _describe, instrument
 from dibs.testing import Sandbox
 from tests.support.handovers import HANDLINGS, save_once
+from tests.support.steps import again
 
 
 class Traced:
@@ -279,3 +280,19 @@ def test_an_interruption_at_a_checkpoint_is_not_an_error(traced: Traced, handlin
     spans = traced.spans("process")
     assert [span.status.status_code for span in spans] == [StatusCode.UNSET] * 2
     assert [[event.name for event in span.events] for span in spans] == [["handover"], []]
+
+
+def test_each_called_step_is_a_span_of_its_run_and_a_saved_one_is_not(traced):
+    @step(name="ask")
+    def ask(question: str) -> None:
+        traced.tracer.start_span("request").end()
+        if question == "bad":
+            raise ValueError("Refused.")
+
+    traced.app.task(name="agent", retries=0)(lambda: [ask("good"), again(), ask("bad")]).enqueue()
+    traced.app.drain()
+
+    good, bad = traced.spans("step ask")
+    assert [good.parent, bad.parent] == [run.context for run in traced.spans("process")]
+    assert [request.parent for request in traced.spans("request")] == [good.context, bad.context]
+    assert (good.attributes["dibs.step"], good.status.is_ok, bad.status.is_ok) == ("ask", True, False)

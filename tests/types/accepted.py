@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Literal, assert_type
 
+import dibs
 from dibs import (
     Cancelled,
     Checkpoint,
@@ -256,3 +257,18 @@ def refresh(password: Secret[str], *, saved: Checkpoint[Secret[str] | None] = Ch
 
 assert_type(refresh.enqueue(Secret("a")).result().value, int)
 refresh.enqueue(Secret.from_token(Secret("a").token))
+
+
+@dibs.step
+def outline(topic: str) -> list[str]:
+    return [topic]
+
+
+@dibs.step(by=("topic",))
+async def draft(client: object, topic: str) -> str:
+    return f"{client}{topic}"
+
+
+async def write_report() -> None:
+    assert_type(outline("queues"), list[str])
+    assert_type(await draft(object(), topic="queues"), str)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dibs import Checkpoint, Dibs, Ended, Header, Secret, Stream
+from dibs import Checkpoint, Dibs, Ended, Header, Secret, Stream, step
 
 app = Dibs("memory://")
 
@@ -117,3 +117,11 @@ def refresh(password: Secret[str]) -> Secret[str]:
 
 refresh.enqueue("a")  # refused
 refresh.enqueue(Secret(7))  # refused
+
+
+@step(name="outline")
+def outline(topic: str) -> str:
+    return topic
+
+
+outline(7)  # refused

@@ -320,13 +320,21 @@ class Broker(Protocol):
         """Yield the cause of each letter that `each_dead` yields, without reading the messages where possible."""
         ...
 
-    def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
+    def replay(
+        self,
+        queue: str,
+        selection: Selection = EVERY,
+        *,
+        starts: Iterator[int] | None = None,
+        forgets: Collection[str] = (),
+    ) -> int:
         """Requeue the selected dead letters in `queue`, with the same id and as attempt 1. Return their number.
 
         A job that dies again during the replay stays dead. A crash during the replay leaves each job ready or dead.
         Without `has_atomic_settle`, a job may then be both. The jobs that a letter has stalled are pending again.
         The letter and all jobs that wait for it lose their expiry.
         With `starts`, each job is delayed until the next of these times, in ms since 1970.
+        The saved results of the steps in `forgets` no longer count.
 
         Raises:
             UsageError: `selection` names a stalled job, and no dead letter.
@@ -627,6 +635,7 @@ class Consumer(Protocol):
 
         `Note.entries` are all kept through an outage. They are stored in order, before the job's later checkpoints
         and its outcome, and only while this consumer holds the job. Held by `tests/conformance/test_journals.py`.
+        A `StepNote` comes without delay. Its `on_stored` is called in this call or a later one, or wakes `fileno`.
 
         Raises:
             BrokerError: the notes were not stored. The caller resends those that have checkpoints or entries.

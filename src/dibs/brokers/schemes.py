@@ -52,6 +52,9 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
     #: The modules that take a worker longest to import.
     worker_modules: tuple[str, ...] = ()
 
+    #: The ledger is a log. Nothing in it can be erased, and reading it needs a real thread.
+    has_log_ledger: bool = False
+
     #: The names of the URL's options. None: the options are ignored.
     options: frozenset[str] | None = None
     #: The options whose values are paths. They are made absolute, and may contain an '@'.
@@ -153,6 +156,7 @@ _POSTGRES = Scheme(
     is_libpq=True,
     suffix=r"(?s:.*)",
     is_lost_early=True,
+    has_log_ledger=True,
     is_database=True,
 )
 _AMQP_OPTIONS = frozenset({"heartbeat", "index", "ledger", "ledger_age", "ledger_bytes"})

@@ -31,7 +31,8 @@ what the tasks' own records must show:
   by default        each tick of a schedule becomes one job
   without --flows   a job with a checkpoint skips no item, and one with
                     on_crash="bury" is neither repeated nor buried unstarted;
-                    a reader ends with exactly what its job's last run wrote
+                    a reader ends with exactly what its job's last run wrote,
+                    and no saved step is called again
   --limits          no key exceeds its limit or rate, ordered jobs keep their
                     order, and a run follows each unique or debounced call;
                     "unenforced" leaves out the keys, so that the check fails

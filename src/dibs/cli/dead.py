@@ -6,7 +6,7 @@ import argparse
 import datetime as dt
 import sys
 import time
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import islice
@@ -108,6 +108,9 @@ _REPLAY = """\
 Requeue dead letters. Each job keeps its id and its history, starts again at
 attempt 1, and no longer expires. A replay by id needs no confirmation.
 With --per-second, the jobs get growing delays, and the command does not wait.
+
+A job keeps its saved steps. If one has saved a useless result, give its name,
+as dibs job shows it, to --forget-step. The job then calls that step again.
 """
 _SELECTING = """\
 Select the dead letters by id, by filters, by both, or with --all. Jobs that
@@ -165,8 +168,11 @@ def configure(parser: Parser) -> None:
         verb.add_argument("--all", action="store_true", help="every dead letter of the queue, or of all queues")
         if name == "replay":
             verb.add_argument("--per-second", type=_read_rate, metavar="N", help="start at most N jobs per second")
+            verb.add_argument(
+                "--forget-step", action="append", metavar="NAME", help="discard this step's results (repeatable)"
+            )
         add_yes(verb)
-        verb.set_defaults(run=replay if name == "replay" else drop, per_second=None)
+        verb.set_defaults(run=replay if name == "replay" else drop, per_second=None, forget_step=None)
 
     for verb in verbs.choices.values():
         add_broker(verb)
@@ -445,7 +451,7 @@ def _change(options: argparse.Namespace, verb: Literal["replay", "drop"]) -> int
         if must_ask and not confirm_removal(options, _question(app, verb, counts), app.broker, counts):
             return DECLINED
         audit.count_others(verb, lambda: impact.of_jobs(app.broker, verb, all_found))
-        done = _carry_out(app, verb, found, filters, options.per_second)
+        done = _carry_out(app, verb, found, filters, options.per_second, forgets=options.forget_step or ())
         others = audit.others(verb)
         if done and verb == "replay":
             _warn_of_pauses(app, options, {task for by_id in tasks.values() for task in by_id.values()})
@@ -466,14 +472,20 @@ def _change(options: argparse.Namespace, verb: Literal["replay", "drop"]) -> int
 
 
 def _carry_out(
-    app: Dibs, verb: str, found: dict[str, frozenset[str]], filters: DeadFilters, rate: float | None
+    app: Dibs,
+    verb: str,
+    found: dict[str, frozenset[str]],
+    filters: DeadFilters,
+    rate: float | None,
+    *,
+    forgets: Sequence[str],
 ) -> int:
     """Change the letters of each queue. The filters apply again: on RabbitMQ several letters may have one id."""
-    act = partial(app.control.replay, per_second=rate) if verb == "replay" else app.control.drop
+    act = partial(app.control.replay, per_second=rate, forget_steps=forgets) if verb == "replay" else app.control.drop
     queues = [queue for queue, ids in found.items() if ids]
-    if rate is None or len(queues) <= 1:
+    if (rate is None and not forgets) or len(queues) <= 1:
         return sum(act(found[queue], **filters | {"queue": queue}) for queue in queues)
-    return act(*found.values(), **filters)  # one call, so that the queues share the rate
+    return act(*found.values(), **filters)  # one call, so that the queues share the rate and the check of the names
 
 
 def _warn_of_pauses(app: Dibs, options: argparse.Namespace, tasks: set[str | None]) -> None:

@@ -29,13 +29,13 @@ from dibs.operations.reports.waits import describe_remedy
 from dibs.text.commands import command
 
 DESCRIPTION = """\
-Show one job: its tags, headers, runs, last error, progress, checkpoints, log,
-result and arguments. Times are in your time zone. The tags, headers,
-checkpoints, arguments, progress note, log, result and errors of a private job
-are not shown.
+Show one job: its tags, headers, runs, last error, progress, checkpoints, saved
+steps, log, result and arguments. Times are in your time zone. The tags,
+headers, checkpoints, steps, arguments, progress note, log, result and errors
+of a private job are not shown.
 
 A job that has snoozed shows how often, and its last reason. A snooze adds no
-run. Long checkpoints are shortened; --json has them whole.
+run. Long checkpoints and lists of steps are shortened; --json has them whole.
 
 If the job waits for a unique key or a limit, the jobs that hold it are named.
 If it waits for a rate or a pause, you see until when. In an ordered key, the
@@ -47,8 +47,8 @@ it. If it is dead because of another job, that job is named.
 
 A run is "lost" if its worker died; RabbitMQ records this only for runs that
 lasted a second or two. A run is "interrupted" if it was stopped at a
-checkpoint, outlasted --grace, or was killed because of another job. An
-interrupted run costs no attempt.
+checkpoint or between steps, outlasted --grace, or was killed because of
+another job. An interrupted run costs no attempt.
 
 With --follow, the job's streams are printed instead, from their first items
 until the job has ended. Items of text are joined, and each other item is a
@@ -73,6 +73,7 @@ JSON output (in addition to the fields of dibs jobs):
   task_paused        true if the job waits and its task is paused
   headers            the job's headers
   checkpoints        the last stored value of each checkpoint, by parameter
+  steps              the saved steps: name, started, ended and result_bytes
   snoozes            how often the job has snoozed
   snooze_reason      the reason of its last snooze, or null
   log                the last 100 log lines

@@ -107,10 +107,19 @@ class DeferredBroker:
             self._transaction.defer(lambda: self._declared().cancel(known), f"cancel {' '.join(known)}")
         return answers
 
-    def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
+    def replay(
+        self,
+        queue: str,
+        selection: Selection = EVERY,
+        *,
+        starts: Iterator[int] | None = None,
+        forgets: Collection[str] = (),
+    ) -> int:
         """Requeue dead letters after the commit, and return the number that match now."""
         count = self._count_dead(queue, selection)
-        self._transaction.defer(lambda: self._declared().replay(queue, selection, starts=starts), f"replay {queue}")
+        self._transaction.defer(
+            lambda: self._declared().replay(queue, selection, starts=starts, forgets=forgets), f"replay {queue}"
+        )
         return count
 
     def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:

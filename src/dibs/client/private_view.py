@@ -6,7 +6,7 @@ a move finds the whole job. A new query that returns a job's data, or selects by
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, Iterator
+from collections.abc import Collection, Generator
 from contextlib import closing
 from typing import Any, Generic, TypeVar, cast
 
@@ -91,8 +91,8 @@ class _Broker(_View[Broker]):
         """The errors decide the groups, so they stay. Show the groups through `conceal_letters`."""
         return self._whole.dead_causes(queue, self._narrow(selection))
 
-    def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
-        return self._whole.replay(queue, self._narrow(selection), starts=starts)
+    def replay(self, queue: str, selection: Selection = EVERY, **options: Any) -> int:
+        return self._whole.replay(queue, self._narrow(selection), **options)
 
     def drop(self, queue: str, selection: Selection, **options: Any) -> int:
         return self._whole.drop(queue, self._narrow(selection), **options)

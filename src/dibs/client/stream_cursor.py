@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dibs.errors import BadOption, ResultNotKept
 from dibs.ledger.journal_pages import JournalPage
-from dibs.model.journal import Entry, Opened, Sequencer, Written
+from dibs.model.journal import Entry, Kept, Opened, Sequencer, Written
 from dibs.model.stream_view import Change, Position, StreamView
 
 
@@ -87,7 +87,7 @@ class StreamCursor:
         if isinstance(entry, Opened):
             for view in self._views.values():
                 view.apply(entry)
-        elif isinstance(entry, Written) and self.stream in (None, entry.stream):
+        elif isinstance(entry, Written | Kept) and self.stream in (None, entry.stream):
             if entry.stream not in self._views:
                 self._views[entry.stream] = StreamView(job, entry.stream)
             self._views[entry.stream].apply(entry)

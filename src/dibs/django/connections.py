@@ -121,16 +121,17 @@ class ConnectionScope:
         caches.close_all()
 
 
-def refuse_save_in_atomic() -> None:
+def refuse_save_in_atomic(step: str) -> None:
     """Raise `UsageError` if the run has an open `atomic()` block on this thread. A rollback would skip its work."""
     __tracebackhide__ = True
     for connection in _this_thread.used:
         is_inside = connection.atomic_blocks and len(connection.atomic_blocks) > _SPARED.get({}).get(connection, 0)
         if is_inside and connection in connections.all(initialized_only=True):  # `_release` may have discarded it
+            what = f"Step {step} cannot be called" if step else "A checkpoint cannot be saved"
+            fix = "Put the block inside the step" if step else "Save after the block"
             raise UsageError(
-                f"A checkpoint cannot be saved inside transaction.atomic() on database {connection.alias!r}: after "
-                "a rollback, the job would skip that work. Save after the block. No decorator or around hook may "
-                "wrap this task in atomic()."
+                f"{what} inside transaction.atomic() on database {connection.alias!r}: after a rollback, the job "
+                f"would skip that work. {fix}. No decorator or around hook may wrap this task in atomic()."
             )
 
 

@@ -8,9 +8,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.current import current_job
+from dibs.current import current_job, watch_of
 from dibs.execution.around import await_inside
 from dibs.execution.run import Call
+from dibs.model.message import now_ms
+from dibs.outcome import JobInterrupted
 
 #: Seconds between wake-ups. A time limit or a cancellation cannot interrupt a thread while its loop waits.
 _WAKE_INTERVAL = 0.1
@@ -23,9 +25,15 @@ def as_sync(call: Call) -> Call:
 
     async def run() -> Any:
         _keep_waking(asyncio.get_running_loop())
-        if arounds:
-            return await await_inside(arounds, current_job(), call.function, call.args, call.kwargs, call.finish)
-        return await call.function(*call.args, **call.kwargs)
+        job, started = current_job(), now_ms()
+        try:
+            if arounds:
+                return await await_inside(arounds, job, call.function, call.args, call.kwargs, call.finish)
+            return await call.function(*call.args, **call.kwargs)
+        except (Exception, JobInterrupted):
+            if (steps := watch_of(job).steps) is not None:  # the end of the loop would cancel them
+                await steps.await_end(started)
+            raise
 
     function = functools.wraps(call.function)(lambda: asyncio.run(run()))
     return replace(

@@ -35,7 +35,7 @@ class Saver:
         BadArguments: a stored value does not fit its annotation.
     """
 
-    def __init__(self, message: Message, signature: Signature, guards: Sequence[Callable[[], None]]) -> None:
+    def __init__(self, message: Message, signature: Signature, guards: Sequence[Callable[[str], None]]) -> None:
         self._message = message
         self._signature = signature
         self._guards = guards
@@ -96,7 +96,7 @@ class Saver:
         if PID.get() != self._pid:
             raise UsageError("A forked child cannot save a checkpoint. Return the position, and save it in the task.")
         for guard in self._guards:
-            guard()
+            guard("")
         data = self._signature.encode_checkpoint(name, value, may_warn=self._types.get(name) is not type(value))
         self._types[name] = type(value)
         with self._lock:

@@ -24,13 +24,14 @@ from dibs.current import RUNS_HERE
 from dibs.errors import UsageError
 from dibs.execution.caller_loop import CALLER_LOOP, CallerLoop, DrainCancelled
 from dibs.execution.drain_watch import DrainWatch
+from dibs.execution.earlier_steps import StepHost
 from dibs.execution.exits import exit_child, is_from_signal
 from dibs.execution.hooks import Hooks
 from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import LogEntry, describe_failure, has_handlers, prints, write
 from dibs.execution.run import Call, Unwatched
 from dibs.execution.runner import Runner
-from dibs.ledger.job_info import Note, note_entries
+from dibs.ledger.job_info import Note, note_entries, note_step
 from dibs.model.checkpoints import read_saved
 from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, Message, now_ms
@@ -139,11 +140,11 @@ def _drain(
                 if reconciling is not None and not broker.capabilities.pushes_deliveries:
                     reconciling.catch_up()
                 if delivery := _next(broker, consumer, queues, reconciling):
-                    watch, own = _new_watch(broker, caller), context.copy()
+                    watch, own = _new_watch(broker, hooks, caller), context.copy()
                     own.run(CALLER_LOOP.set, caller)
                     message, outcome = _run(runner, hooks, loop, own, consumer, delivery=delivery, watch=watch)
                     _report(broker, message, outcome)
-                    reruns.count(message, outcome)
+                    reruns.count(message, outcome, watch.steps and watch.steps.reused)
                     outcomes.append(_comparable(outcome))
                     expected.discard(message.id)
                     expected.update(ready.id for ready in _ready_after(outcome))
@@ -155,10 +156,11 @@ def _drain(
         return outcomes
 
 
-def _new_watch(broker: Broker, caller: CallerLoop | None) -> Unwatched:
+def _new_watch(broker: Broker, hooks: Hooks, caller: CallerLoop | None) -> Unwatched:
     """Return the watch for one run. Only the broker of a sandbox has `interrupts`."""
     interrupts = getattr(broker, "interrupts", False)
-    return DrainWatch(caller, interrupts=interrupts, has_ledger=broker.capabilities.has_ledger)
+    host = StepHost(lambda: broker.ledger, hooks, has_log_ledger=not broker.capabilities.is_ledger_exact)
+    return DrainWatch(caller, host, interrupts=interrupts, has_ledger=broker.capabilities.has_ledger)
 
 
 def _ready_after(outcome: Outcome) -> Sequence[Message]:
@@ -236,7 +238,11 @@ def _run(
             saved = msgspec.structs.replace(begun.saver.message, is_private=delivery.message.is_private)
             delivery = msgspec.structs.replace(delivery, message=saved)
         if watch.journal is not None:
-            delivery, note = note_entries(delivery, watch.journal.take())
+            entries = watch.entries + watch.journal.take()
+            if watch.entries and watch.journal.steps is not None:
+                delivery, note = note_step(delivery, entries, watch.journal.steps.encode(), is_first=True)
+            else:
+                delivery, note = note_entries(delivery, entries)
             consumer.note([(delivery, note)])
         outcome = private.to_store(delivery.message, outcome)
         consumer.settle([(delivery, outcome)])
@@ -322,13 +328,16 @@ class Reruns:
         self._by_job: Counter[str] = Counter()
         self._by_state: Counter[int] = Counter()
 
-    def count(self, message: Message, outcome: Outcome) -> None:
-        """Note the end of a run, and raise `UsageError` if its job seems endless. `message` has the newest values."""
+    def count(self, message: Message, outcome: Outcome, reused: int | None = None) -> None:
+        """Note the end of a run, and raise `UsageError` if its job seems endless.
+
+        `message` has the newest values. If the run has called a step, `reused` counts the saved results that it got.
+        """
         is_snooze = isinstance(outcome, RetryIn) and outcome.is_snooze
         if not is_snooze and not isinstance(outcome, Released):
             return
         values = frozenset((name, bytes(data)) for name, data in read_saved(message.headers).values.items())
-        state = hash((message.id, is_snooze, values))
+        state = hash((message.id, is_snooze, values, reused))
         self._by_job[message.id] += 1
         self._by_state[state] += 1
         job, repeats, reruns = (
@@ -340,6 +349,12 @@ class Reruns:
             raise UsageError(
                 f"{job} keeps snoozing and is due again at once, so the drain would never end. It has run "
                 f"{reruns:,} times. Give Snooze a delay, or make the job's condition true before the drain."
+            )
+        if not is_snooze and repeats >= _SAME_INTERRUPTIONS and reused is not None:
+            raise UsageError(
+                f"{job} gets no further: {repeats} runs have used {reused} saved steps, and called the next one "
+                "again. An argument of that step changes between runs, as a time does. Leave it out of the step's "
+                "by=, or get it from an earlier step."
             )
         if not is_snooze and repeats >= _SAME_INTERRUPTIONS:
             raise UsageError(

@@ -9,6 +9,7 @@ import traceback
 from collections.abc import Callable
 
 from dibs.execution.caller_loop import CallerLoop
+from dibs.execution.earlier_steps import StepHost
 from dibs.execution.hooks import add_note
 from dibs.execution.run import Unwatched
 from dibs.system.forks import PID
@@ -35,15 +36,16 @@ _OPEN_ON_THIS_LOOP = (
 class DrainWatch(Unwatched):
     """See `Watch`. Only `adrain` has a `caller`."""
 
-    def __init__(self, caller: CallerLoop | None, *, interrupts: bool, has_ledger: bool) -> None:
+    def __init__(self, caller: CallerLoop | None, host: StepHost, *, interrupts: bool, has_ledger: bool) -> None:
+        super().__init__(host)
         self.has_ledger = has_ledger
         self._pid = PID.get()
         self._caller = caller
-        self._interrupts = interrupts
+        self.interrupts = interrupts
 
     def save(self, header: Callable[[], str] | None) -> bool:
         """Interrupt the job if a value has changed."""
-        return self._interrupts and header is not None
+        return self.interrupts and header is not None
 
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Fail a job that has cancelled its own task. On the drain's own loop, Ctrl-C looks the same."""

@@ -86,6 +86,8 @@ class Integration(NamedTuple):
     flush: Callable[[], None] | None = None
     #: Returns a warning for the worker's log if the integration cannot work. Called after the start hooks.
     check: Callable[[], str | None] | None = None
+    #: Returns a context manager for each call of a step, given the job and the step's name.
+    around_step: Callable[[Message, str], Any] | None = None
 
 
 class Hooks:
@@ -96,8 +98,8 @@ class Hooks:
         self.on_stop: list[Callable[[], Any]] = []
         self.on_enqueue: list[Callable[[dict[str, Any]], object] | TakesCall] = []
         self.on_dead: list[DeathHandler] = []
-        #: Called by each `Checkpoint.save`, on its thread. One that raises refuses the save.
-        self.before_save: list[Callable[[], None]] = []
+        #: Called on the thread of each step with its name, and of each `Checkpoint.save` with "". They may refuse it.
+        self.before_save: list[Callable[[str], None]] = []
         self.integrations: dict[str, Integration] = {}
         #: Outermost first.
         self.arounds: list[Around] = []

@@ -6,7 +6,8 @@ import inspect
 import logging
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from _thread import allocate_lock  # bound before gevent can patch it
+from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -37,6 +38,7 @@ from dibs.outcome import (
     FannedOut,
     Outcome,
     Released,
+    RetryIn,
     Run,
     clip_error,
     describe_too_large,
@@ -49,9 +51,10 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from dibs.execution.checkpoints import Saver
+    from dibs.execution.earlier_steps import StepHost
     from dibs.functions.keys import KeyRule
     from dibs.functions.signature import Signature
-    from dibs.model.journal_writer import JournalWriter
+    from dibs.model.journal_writer import FinishedStep, JournalWriter
 
 #: Seconds that a drained job waits for another job, which another process may be running.
 _TIMEOUT = 5.0
@@ -62,6 +65,10 @@ _UNEVALUATED = "task returned work that was never evaluated; finish it inside th
 _NOT_KEPT = "result is not kept: %s job=%s task=%s"
 _CHANGED = "result will arrive changed: %s job=%s task=%s"
 _GAVE_UP = "the outcome of a run is dropped, because it has read %s as True job=%s task=%s"
+_UNUSED = (
+    "a job is done with saved steps that its last run did not use; if an argument changes between runs, as a time "
+    "does, leave it out of by= steps=%s job=%s task=%s"
+)
 _UNSTARTED = (
     "never ran: a decorator returned without starting the function's body. The decorator must call a plain function, "
     "await a coroutine function, and iterate over a generator."
@@ -78,8 +85,16 @@ class Unwatched:
     may_have_given_up = False
     has_ledger = True
     journal: JournalWriter | None = None
+    steps: Any = None
     _has_ended = False
     _pid: int | None = None
+    interrupts = False
+
+    def __init__(self, host: StepHost | None = None) -> None:
+        self._host = host
+        self._saving = allocate_lock()
+        #: The entries of the journal up to the last step. They are stored with the outcome.
+        self.entries: list[bytes] = []
 
     @property
     def worker(self) -> str:
@@ -123,6 +138,21 @@ class Unwatched:
 
     def send_journal(self) -> None:
         """Do nothing."""
+
+    def open_steps(self, create: Callable[[Any], Any]) -> Any:
+        """Return the run's steps."""
+        return vars(self).setdefault("steps", create(self._host))
+
+    def find_obstacle(self) -> None:
+        """Return None."""
+
+    def save_step(self, step: FinishedStep, on_stored: Callable[[], object]) -> Generator[float]:
+        """Keep the step's entries in `entries`, and wait for nothing."""
+        del on_stored
+        with self._saving:
+            if self.journal is not None and not self._has_ended:
+                self.entries += self.journal.take(step)
+        return (delay for delay in list[float]())
 
     def progress(self, done: float, total: float | None, note: str) -> None:
         """Ignore the progress."""
@@ -205,12 +235,12 @@ class Call(msgspec.Struct, frozen=True):
                 exit_child(error)
             if isinstance(error, passing):
                 raise
-            return self._raised(watch, error, started)
+            return self._failed(watch, error, started)
         finally:
             RUNNING.reset(token)
         if known_pid() != pid:
             exit_child(None)
-        run = Run(started, now_ms(), watch.lines())
+        run = Run(started, now_ms(), watch.lines()) if watch.steps is None else self._end_steps(watch, started)
         if watch.is_interrupted_at_save or watch.may_have_given_up or (watch.journal and watch.journal.refusal):
             return self._give_back(watch, run)  # otherwise half a job could count as done
         if self.body is None and (  # where `Secret` is used, a number may be one that must not be stored
@@ -255,12 +285,12 @@ class Call(msgspec.Struct, frozen=True):
                 cause, running = watch.why_cancelled(error), asyncio.current_task()
                 if cause is None and running is not None and running.cancelling():
                     raise
-            return self._raised(watch, cause or error, started)
+            return await self._afailed(watch, cause or error, started)
         finally:
             RUNNING.reset(token)
         if known_pid() != pid:
             exit_child(None)
-        run = Run(started, now_ms(), watch.lines())
+        run = Run(started, now_ms(), watch.lines()) if watch.steps is None else await self._aend_steps(watch, started)
         if watch.is_interrupted_at_save or watch.may_have_given_up or (watch.journal and watch.journal.refusal):
             return self._give_back(watch, run)
         if type(result) not in _NEVER_AWAITABLE and inspect.iscoroutine(result):
@@ -275,6 +305,31 @@ class Call(msgspec.Struct, frozen=True):
         if JOURNAL in self.message.headers:  # readers must learn of this run even if it writes nothing
             watch.open_journal(self.message, {})
             watch.send_journal()
+
+    def _end_steps(self, watch: Watch, started: int) -> Run:
+        """End a run with steps whose function has returned. It may have caught `JobInterrupted`."""
+        if watch.is_interrupted_at_save:
+            watch.steps.wait(started)
+        return self._check_steps(watch, Run(started, now_ms(), watch.lines()))
+
+    async def _aend_steps(self, watch: Watch, started: int) -> Run:
+        if watch.is_interrupted_at_save:
+            await watch.steps.await_end(started)
+        return self._check_steps(watch, Run(started, now_ms(), watch.lines()))
+
+    def _check_steps(self, watch: Watch, run: Run) -> Run:
+        return self._warn(_UNUSED, unused, run) if (unused := watch.steps.describe_unused()) else run
+
+    def _failed(self, watch: Watch, error: BaseException, started: int) -> Outcome:
+        """Do as `_raised` after the steps that are under way."""
+        if watch.steps is not None:
+            watch.steps.wait(started)
+        return self._raised(watch, error, started)
+
+    async def _afailed(self, watch: Watch, error: BaseException, started: int) -> Outcome:
+        if watch.steps is not None:
+            await watch.steps.await_end(started)
+        return self._raised(watch, error, started)
 
     def finish(self, result: Any) -> Any:
         """Prepare a fan-out inside the `around` hooks, whose context `on_enqueue` must see."""
@@ -389,7 +444,12 @@ class Call(msgspec.Struct, frozen=True):
         if not watch.is_interrupted_at_save:
             run = self._warn(_GAVE_UP, "is_lost", run)
         if self.policy.on_crash == "bury":
-            return bury_lost_run("The task ended after it had read is_lost as True.", run)
+            cause = "The task ended after it had read is_lost as True."
+            if watch.steps is not None and watch.is_interrupted_at_save:
+                cause = "A step did not start, because the worker had lost touch with the broker."
+            return bury_lost_run(cause, run)
+        if watch.journal is not None and watch.steps is not None and watch.steps.must_requeue:
+            return RetryIn(0.0, watch.journal.mark(self.message))
         return Released()
 
     def _never_ran(self, result: Any, why: str, run: Run) -> Outcome:

@@ -1,4 +1,4 @@
-"""Checks, encodes and decodes the items of a stream, as `signature.py` does it for the arguments of a task."""
+"""Checks, encodes and decodes a stream's items or a step's results, as `signature.py` does it for arguments."""
 
 from __future__ import annotations
 
@@ -11,13 +11,18 @@ _ITEM = "item"
 
 
 class ItemType(Signature):
-    """The signature of a function that takes one item. A checkpoint is such a single value too."""
+    """The signature of a function that takes one item. A checkpoint is such a single value too.
 
-    def __init__(self, stream: str, kind: Any) -> None:
+    Args:
+        owner, value: name it in a message, as in "stream 'tokens'" and "An item".
+    """
+
+    def __init__(self, owner: str, value: str, kind: Any, *, is_private: bool = False) -> None:
         def write(item: Any) -> None: ...
 
         write.__annotations__ = {_ITEM: kind}
-        super().__init__(write, repr(stream), read_parameters(write), is_private=False, is_lenient=False)
+        super().__init__(write, owner, read_parameters(write), is_private=is_private, is_lenient=False)
+        self._value = value
         #: The type of the last item. A change on the way through JSON is reported for each new type.
         self._last_type: type | None = None
 
@@ -33,7 +38,7 @@ class ItemType(Signature):
 
     @property
     def _owner(self) -> str:
-        return f"stream {self._name}"
+        return self._name
 
     def _subject(self, name: str) -> str:  # noqa: ARG002
-        return f"An item of {self._owner}"
+        return f"{self._value} of {self._owner}"

@@ -42,12 +42,15 @@ class Normalizer:
         if isinstance(value, dict):
             items = {str(self._convert(key)): item for key, item in value.items() if item is not msgspec.UNSET}
             return {key: self._convert(items[key]) for key in sorted(items)}
-        if (fields := _fields(value)) is not None:
+        if (fields := self._read_fields(value)) is not None:
             with suppress(BadArguments):  # only the model itself can encode one of its fields
                 return self._convert(fields)
         if hasattr(value, "get_secret_value") and not self._is_basic:
             raise BadArguments(f"A {type(value).__name__} cannot be part of a key. Name the other parameters.")
         return self._convert(codec.decode(codec.encode(value, is_basic=self._is_basic)))
+
+    def _read_fields(self, value: Any) -> dict[str, Any] | None:
+        return _fields(value)
 
 
 def _fields(value: Any) -> dict[str, Any] | None:

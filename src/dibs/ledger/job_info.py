@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import datetime as dt
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Literal, NamedTuple
 
 import msgspec
 
 from dibs.errors import BadOption
 from dibs.model import tracebacks
-from dibs.model.headers import JOURNAL
+from dibs.model.headers import JOURNAL, STEPS
 from dibs.model.message import Delivery, to_datetime
 from dibs.model.selection import TagFilter
 from dibs.model.values import Value
@@ -67,12 +67,52 @@ class Note(msgspec.Struct, frozen=True):
     starts_journal: bool = False
 
 
+class StepNote(Note, frozen=True, kw_only=True):
+    """Entries that end with a step, which waits for them. The delivery's message has the new header `STEPS`."""
+
+    #: The run's first step. The header must then outlast the run, because it shows that the job has advanced.
+    is_first: bool
+    #: Called at least once, on any thread, when the entries are stored or refused.
+    on_stored: Callable[[], object] = lambda: None
+
+
 def note_entries(delivery: Delivery, entries: list[bytes]) -> tuple[Delivery, Note]:
     """Return the note for a run's next entries, and the delivery that stands for the run from then on."""
     if JOURNAL in delivery.message.headers:
         return delivery, Note(entries=entries)
-    marked = msgspec.structs.replace(delivery.message, headers={**delivery.message.headers, JOURNAL: 0})
-    return msgspec.structs.replace(delivery, message=marked), Note(entries=entries, starts_journal=True)
+    return _with_header(delivery, JOURNAL, 0), Note(entries=entries, starts_journal=True)
+
+
+def note_step(delivery: Delivery, entries: list[bytes], header: str, **fields: Any) -> tuple[Delivery, Note]:
+    """Do as `note_entries` for a `StepNote` with these further fields."""
+    delivery, note = note_entries(delivery, entries)
+    step = StepNote(entries=entries, starts_journal=note.starts_journal, **fields)
+    return _with_header(delivery, STEPS, header), step
+
+
+def _with_header(delivery: Delivery, name: str, value: object) -> Delivery:
+    marked = msgspec.structs.replace(delivery.message, headers={**delivery.message.headers, name: value})
+    return msgspec.structs.replace(delivery, message=marked)
+
+
+class StepInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
+    """One saved call of a step. Integer times are ms since 1970."""
+
+    name: str
+    started: int
+    ended: int
+    #: The size of its result as JSON.
+    result_bytes: int
+
+    @property
+    def started_at(self) -> dt.datetime:
+        """`started` as an aware datetime."""
+        return to_datetime(self.started)
+
+    @property
+    def ended_at(self) -> dt.datetime:
+        """`ended` as an aware datetime."""
+        return to_datetime(self.ended)
 
 
 class RunInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
@@ -108,8 +148,8 @@ class RunInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
 class JobInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     """The ledger's record of a job. Integer times are ms since 1970.
 
-    In a list of jobs, `body`, `headers`, `result`, `note`, `cancel_asked`, `runs`, `log`, `checkpoints`, `snoozes`
-    and `snooze_reason` are empty.
+    In a list of jobs, `body`, `headers`, `result`, `note`, `cancel_asked`, `runs`, `log`, `checkpoints`, `snoozes`,
+    `snooze_reason` and `steps` are empty.
     """
 
     id: str
@@ -161,6 +201,8 @@ class JobInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     snoozes: int = 0
     #: The reason of the last snooze, which may be "". None if it has not snoozed, or has been retried since.
     snooze_reason: str | None = None
+    #: The saved steps, in the order of their starts. Empty for a private job.
+    steps: list[StepInfo] = []
 
     @property
     def enqueued_at(self) -> dt.datetime | None:

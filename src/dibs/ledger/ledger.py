@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from dibs.ledger.task_sums import SumsByStart
     from dibs.ledger.timing import Timing
     from dibs.model.error_groups import LetterGroup
+    from dibs.model.message import Message
     from dibs.model.selection import Selection
 
 
@@ -164,6 +165,13 @@ class Ledger(Protocol):
 
     def journal(self, id: str) -> list[bytes]:  # noqa: A002
         """Return all entries of a job's journal, also if the job is private."""
+        ...
+
+    def journal_of(self, message: Message) -> tuple[list[bytes], int]:
+        """Do as `journal` for a job that is about to continue, also if the ledger has no record of it.
+
+        Also return the time before which the ledger may have deleted entries, or else 0.
+        """
         ...
 
     def journal_sizes(self, ids: Collection[str]) -> dict[str, int]:

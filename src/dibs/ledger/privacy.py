@@ -49,6 +49,7 @@ def for_handle(job: JobInfo, private: Collection[str]) -> JobInfo:
         runs=[replace(run, error=run.error if is_stalled and run.outcome == "dead" else None) for run in job.runs],
         log=[],
         checkpoints={},
+        steps=[],
         snooze_reason=job.snooze_reason and "",
     )
     if concealed.error_group == job.error_group:

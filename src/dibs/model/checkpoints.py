@@ -1,18 +1,18 @@
-"""What a job keeps between its runs: its checkpoints and its snoozes. No I/O.
+"""What a job keeps between its runs: its checkpoints, the count of its steps, and its snoozes. No I/O.
 
-Both are headers of the job, so retries, dead letters, moves and older versions carry them without knowing them.
+All are headers of the job, so retries, dead letters, moves and older versions carry them without knowing them.
 """
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 from msgspec.structs import replace
 
-from dibs.model.headers import CHECKPOINT, SNOOZE_REASON, SNOOZES
+from dibs.model.headers import CHECKPOINT, SNOOZE_REASON, SNOOZES, STEPS
 from dibs.model.message import Message, new_id
 
 #: The most bytes of JSON in all checkpoints of a job.
@@ -30,6 +30,8 @@ _REASON_CHARACTERS = 300
 
 class Saved(msgspec.Struct, frozen=True, omit_defaults=True):
     """The content of the header `CHECKPOINT`, which is JSON in a text."""
+
+    header: ClassVar[str] = CHECKPOINT
 
     #: The JSON of each checkpoint, by parameter.
     values: dict[str, msgspec.Raw] = {}
@@ -59,6 +61,33 @@ class Saved(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return a number that changes with `values`."""
         return zlib.crc32(msgspec.json.encode(sorted((name, bytes(data)) for name, data in self.values.items())))
 
+    def is_empty(self) -> bool:
+        """Tell whether the job has saved nothing."""
+        return not self.values
+
+    def put(self, message: Message) -> Message:
+        """Return the message with this header."""
+        return replace(message, headers={**message.headers, self.header: self.encode()})
+
+
+class SavedSteps(Saved, frozen=True, omit_defaults=True):
+    """The content of the header `STEPS`. The results are in the journal, which has at least `count` of this epoch."""
+
+    header: ClassVar[str] = STEPS
+
+    #: How often a replay has discarded the results of each step.
+    forgotten: dict[str, int] = {}
+    #: From this time on, in ms since 1970, a run may have saved steps that `count` lacks. Only RabbitMQ sets it.
+    uncounted_since: int = 0
+
+    def digest(self) -> int:
+        """Return a number that changes with each saved step."""
+        return self.count
+
+    def is_empty(self) -> bool:
+        """Tell whether the job is known to have saved no step."""
+        return self.count <= 0
+
 
 def read_saved(headers: Mapping[str, Any]) -> Saved:
     """Return a job's checkpoints. An invalid header counts as an empty one."""
@@ -66,6 +95,21 @@ def read_saved(headers: Mapping[str, Any]) -> Saved:
         return msgspec.json.decode(headers.get(CHECKPOINT, UNSAVED), type=Saved)
     except (msgspec.DecodeError, ValueError, TypeError, RecursionError):
         return Saved()
+
+
+def read_steps(headers: Mapping[str, Any]) -> SavedSteps:
+    """Do as `read_saved` for a job's steps."""
+    try:
+        return msgspec.json.decode(headers.get(STEPS, UNSAVED), type=SavedSteps)
+    except (msgspec.DecodeError, ValueError, TypeError, RecursionError):
+        return SavedSteps()
+
+
+def read_progress(headers: Mapping[str, Any]) -> Saved | None:
+    """Return a job's steps or else its checkpoints. A job that gets checkpoints has no steps from then on."""
+    if STEPS in headers and not (steps := read_steps(headers)).is_empty():
+        return steps
+    return read_saved(headers) if CHECKPOINT in headers else None
 
 
 def count_saves(headers: Mapping[str, Any]) -> int:
@@ -85,17 +129,18 @@ def with_checkpoint(message: Message, header: str) -> Message:
 
 def start_over(message: Message) -> Message:
     """Return a job without saved values. The new epoch voids those that a broker keeps outside the message."""
-    return with_checkpoint(message, Saved(epoch=new_id()).encode())
+    if STEPS in message.headers:
+        message = SavedSteps(epoch=new_id()).put(message)
+    return Saved(epoch=new_id()).put(message)
 
 
 def count_crash(message: Message) -> tuple[Message, int]:
     """Return a job that has just crashed, and the number of its crashes without progress, including this one."""
-    if CHECKPOINT not in message.headers:
+    if (saved := read_progress(message.headers)) is None:
         return message, message.crashes + 1
-    saved = read_saved(message.headers)
     digest = saved.digest()
     earlier = min(saved.crashes, message.crashes) if digest == saved.blamed else 0  # a replay resets only the latter
-    return with_checkpoint(message, replace(saved, blamed=digest, crashes=earlier + 1).encode()), earlier + 1
+    return replace(saved, blamed=digest, crashes=earlier + 1).put(message), earlier + 1
 
 
 def excuse(message: Message, most: int) -> Message | None:
@@ -104,12 +149,11 @@ def excuse(message: Message, most: int) -> Message | None:
     A run that dies within `SURVIVAL` may only have repeated lost saves, so that is enough for just one excuse.
     A task that resets its checkpoint always seems to make progress, so a job gets only `most` excuses.
     """
-    saved = read_saved(message.headers)
+    saved = read_progress(message.headers) or Saved()
     digest = saved.digest()
-    if not saved.values or digest == saved.blamed or saved.is_in_doubt or saved.excuses >= most:
+    if saved.is_empty() or digest == saved.blamed or saved.is_in_doubt or saved.excuses >= most:
         return None
-    excused = replace(saved, blamed=digest, is_in_doubt=True, crashes=0, excuses=saved.excuses + 1)
-    return with_checkpoint(message, excused.encode())
+    return replace(saved, blamed=digest, is_in_doubt=True, crashes=0, excuses=saved.excuses + 1).put(message)
 
 
 def mark_resumed(message: Message) -> Message:

@@ -25,6 +25,8 @@ PAUSE_DELAY = "dibs-set-aside"
 CHECKPOINT = "dibs-checkpoint"
 #: Marks a job that has a journal, with the bytes that its earlier runs have written. See `dibs.model.journal`.
 JOURNAL = "dibs-journal"
+#: How far the steps of a job have come. See `SavedSteps`.
+STEPS = "dibs-steps"
 #: The attempt that a job with `on_crash="bury"` has started. Other values are void. See `dibs.model.start_marks`.
 STARTED = "dibs-started"
 #: Marks a job with `on_lost="stop"`. See `dibs.model.lost_runs`.

@@ -24,6 +24,10 @@ from dibs.model.message import Message
 
 #: The most bytes of JSON in an item of a stream, and the most bytes in a journal.
 ITEM_BYTES, JOURNAL_BYTES = 1024 * 1024, 64 * 1024 * 1024
+#: The second byte of a `Stepped`, as 0 is that of an `Opened`.
+STEP_TAG = 3
+#: No stream has this name.
+RESULT = ""
 
 _T = TypeVar("_T")
 
@@ -57,6 +61,42 @@ class Closed(Entry, frozen=True, tag=2):
     """This run has ended its job. Only RabbitMQ needs it, where an outcome may outlast the entries before it."""
 
 
+class Stepped(Entry, frozen=True, tag=STEP_TAG):
+    """A call of a step has returned. The entry is small, so that a list of steps needs no results."""
+
+    name: str
+    #: A digest of the identifying arguments, and the number of equal calls before this one.
+    key: bytes
+    number: int
+    #: Counts the job's steps in this epoch, from 1.
+    place: int
+    #: They are void unless `SavedSteps.epoch` and `.forgotten` still have these values.
+    epoch: str
+    generation: int
+    #: In ms since 1970.
+    started: int
+    ended: int
+    result_bytes: int
+    #: So many `Output` entries come directly before it.
+    parts: int
+
+
+class Output(Entry, frozen=True, tag=4):
+    """Items that a step has written to a stream. Its result is the only item of the stream `RESULT`."""
+
+    stream: str
+    items: list[bytes]
+
+
+class Kept(Entry, frozen=True, tag=5):
+    """The run has come to this length of a stream with the same items as the run before it."""
+
+    stream: str
+    length: int
+    #: See `dibs.model.stream_view`.
+    checksum: int
+
+
 class _Unknown(msgspec.Struct, frozen=True, array_like=True, gc=False):
     kind: int
     run: int
@@ -64,7 +104,7 @@ class _Unknown(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 encode = msgspec.msgpack.Encoder().encode
-_KNOWN = msgspec.msgpack.Decoder(Opened | Written | Closed)
+_KNOWN = msgspec.msgpack.Decoder(Opened | Written | Closed | Stepped | Output | Kept)
 _ANY = msgspec.msgpack.Decoder(_Unknown)
 
 

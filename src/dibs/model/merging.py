@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.model.checkpoints import SNOOZED_AFTER, Saved, is_in_backoff, read_saved, start_over
+from dibs.model.checkpoints import SNOOZED_AFTER, Saved, is_in_backoff, read_progress, read_saved, start_over
 from dibs.model.headers import (
     CHECKPOINT,
     JOURNAL,
@@ -18,11 +18,13 @@ from dibs.model.headers import (
     SNOOZE_REASON,
     SNOOZES,
     STARTED,
+    STEPS,
     TICK,
     TICK_DISTANCE,
 )
 from dibs.model.keys import KEYS, LONGEST, Keys, read_keys, with_keys
 from dibs.model.message import Message, now_ms, without_headers
+from dibs.model.steps import discard_steps, may_have_steps
 from dibs.text import notices
 
 #: The beginnings of the headers that differ from call to call by design: those of dibs, and those of tracing.
@@ -32,7 +34,7 @@ _INCIDENTAL = (
     *("x-datadog-", "x-amzn-trace-id", "x-cloud-trace-context", "elastic-apm-traceparent", "newrelic", "ot-tracer-"),
 )
 #: The headers that stay with a job when it takes the content of a call.
-_OF_JOB = (SCHEDULE, TICK, TICK_DISTANCE, JOURNAL)
+_OF_JOB = (SCHEDULE, TICK, TICK_DISTANCE, JOURNAL, STEPS)
 #: The most warnings of one process. A program may generate the names of its headers.
 _MAX_WARNINGS = 1000
 
@@ -70,7 +72,7 @@ def bring_forward(waiting: Message, call: Message) -> Message:
     A retry keeps its time. Otherwise frequent calls would use up its attempts within one short outage. A snooze
     is not a retry, also if the job has failed before it.
 
-    A job with checkpoints starts over, because the call may be about an item that it has passed. See `restarts`.
+    A job with checkpoints or steps starts over, because the call may be about an item that it has passed.
     """
     keeps_time = is_in_backoff(waiting)  # first, because a debounced call replaces the headers
     due = None if waiting.due is None or call.due is None else min(waiting.due, call.due)
@@ -80,8 +82,8 @@ def bring_forward(waiting: Message, call: Message) -> Message:
         waiting = _take_over(
             waiting, call, replace(keys, first_call=first, follows=before.follows, queues=before.queues)
         )
-    elif restarts(waiting.headers, call):
-        waiting = start_over(waiting)
+    elif restarts(waiting, call):
+        waiting = restart(waiting)
     return replace(
         waiting,
         due=waiting.due if keeps_time else due,
@@ -90,9 +92,17 @@ def bring_forward(waiting: Message, call: Message) -> Message:
     )
 
 
-def restarts(waiting: Mapping[str, Any], call: Message) -> bool:
-    """Tell whether a call resets the checkpoints of the job with these headers. With "skip", it wants no new run."""
-    return CHECKPOINT in waiting and not (read_keys(call.headers) or Keys()).skips
+def restarts(waiting: Message, call: Message) -> bool:
+    """Tell whether a call resets a job's checkpoints or steps. With "skip", it wants no new run."""
+    has_progress = CHECKPOINT in waiting.headers or may_have_steps(waiting)
+    return has_progress and not (read_keys(call.headers) or Keys()).skips
+
+
+def restart(waiting: Message) -> Message:
+    """Return a job without its checkpoints and its steps."""
+    if CHECKPOINT in waiting.headers:
+        return start_over(waiting)
+    return discard_steps(waiting) if may_have_steps(waiting) else waiting
 
 
 def count_older_call(waiting: Message, call: Message) -> Message:
@@ -140,7 +150,7 @@ def refresh(waiting: Message, newest: Message) -> Message:
     """Return a job with the content of a newer one of its key. It keeps its id, attempt, times and snoozes.
 
     It starts over with the other's epoch, unless it already has that. Otherwise two jobs that snooze in turns would
-    reset each other for ever. A start mark stays with its job.
+    reset each other for ever. Likewise its steps stay if it has that content. A start mark stays with its job.
     """
     own, keys = read_keys(waiting.headers) or Keys(), read_keys(newest.headers) or Keys()
     keys = replace(keys, first_call=own.first_call, is_late=own.is_late, follows=own.follows, queues=own.queues)
@@ -150,6 +160,9 @@ def refresh(waiting: Message, newest: Message) -> Message:
     if CHECKPOINT in taken.headers:
         saved, epoch = read_saved(waiting.headers), read_saved(newest.headers).epoch or newest.id
         kept[CHECKPOINT] = (saved if (saved.epoch or waiting.id) == epoch else Saved(epoch=epoch)).encode()
+    elif (own.called, waiting.body) == (keys.called, newest.body):
+        taken = without_headers(taken, STEPS)
+        kept |= {STEPS: waiting.headers[STEPS]} if STEPS in waiting.headers else {}
     return replace(taken, headers=taken.headers | kept)
 
 
@@ -165,7 +178,7 @@ def _take_over(waiting: Message, call: Message, keys: Keys) -> Message:
     headers = {name: value for name, value in call.headers.items() if name not in _OF_JOB}
     headers |= {name: waiting.headers[name] for name in _OF_JOB if name in waiting.headers}
     taken = with_keys(replace(waiting, body=call.body, headers=headers), keys)
-    return start_over(taken) if CHECKPOINT in headers or CHECKPOINT in waiting.headers else taken
+    return start_over(taken) if CHECKPOINT in waiting.headers else restart(taken)
 
 
 def mark_follow_up(call: Message, running: Message) -> Message:
@@ -217,12 +230,12 @@ class HeaderWarnings:
 
 
 def must_continue(job: Message) -> bool:
-    """Tell whether a job is half done and keeps its checkpoints in a merge. Its duplicate is then merged into it.
+    """Tell whether a job is half done and keeps its progress in a merge. Its duplicate is then merged into it.
 
     A deployment must not merge such a job into another one. If a job's worker has died, the broker may have its saved
     values outside the message.
     """
     keys = read_keys(job.headers)
-    if CHECKPOINT not in job.headers or keys is None or not keys.skips or keys.debounce:
+    if keys is None or not keys.skips or keys.debounce or (saved := read_progress(job.headers)) is None:
         return False
-    return bool(job.returns or read_saved(job.headers).values)
+    return bool(job.returns) or not saved.is_empty()

@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import re
 from array import array
+from collections.abc import Sequence
 from typing import NamedTuple
 from zlib import crc32
 
-from dibs.model.journal import Entry, Opened, Written
+from dibs.model.journal import Entry, Kept, Opened, Written
 
 _ID = re.compile(r"([0-9]{1,15})-([0-9]{1,15})-([0-9a-f]{8})")
+#: A length that no stream reaches.
+_GAP = 2**63
 #: The first two occur only between the values of JSON. Clients in Python also end a line at the others.
 _LINE_ENDS = {b"\n": b" ", b"\r": b" "} | {end.encode(): b"\\u%04x" % ord(end) for end in "\x85\u2028\u2029"}
 
@@ -51,13 +54,18 @@ class Position(NamedTuple):
         return None if found is None else cls(int(found[1]), int(found[2]), int(found[3], 16))
 
 
+def first_checksum(job_id: str, stream: str) -> int:
+    """Return the checksum of a stream without items. `crc32` continues it with each item."""
+    return crc32(ascii((job_id, stream)).encode())
+
+
 class StreamView:
     """Collects all changes until `take`, as one."""
 
     def __init__(self, job_id: str, stream: str) -> None:
         self._stream = stream
         #: The first one stands for no item.
-        self._checksums = array("I", [crc32(ascii((job_id, stream)).encode())])
+        self._checksums = array("I", [first_checksum(job_id, stream)])
         #: How many items count for the last run. It may still write the others again.
         self._length = 0
         self._change: Change | None = None
@@ -73,10 +81,17 @@ class StreamView:
             self._length = max(0, entry.lengths.get(self._stream, 0))
         elif isinstance(entry, Written) and entry.stream == self._stream:
             if entry.start != self._length or self.has_gap:
-                self._length = 2**63
+                self._length = _GAP
                 return
             self._length += len(entry.items)
             self._write(entry.start, entry.items)
+        elif isinstance(entry, Kept) and entry.stream == self._stream:
+            is_known = self._length <= entry.length < len(self._checksums)
+            self._length = entry.length if is_known and self._checksums[entry.length] == entry.checksum else _GAP
+
+    def last_run(self) -> Sequence[int]:
+        """Return the checksum for each length that the stream has had in the last run."""
+        return () if self.has_gap else self._checksums[: self._length + 1]
 
     def finish(self) -> None:
         """Remove the items that the job's last run has not written."""

@@ -117,7 +117,7 @@ class Sandbox:
 
     @property
     def interrupts(self) -> bool:
-        """Whether each `Checkpoint.save` that changes a value interrupts the job. Assign to it at any time.
+        """Whether each step, and each `Checkpoint.save` that changes a value, interrupts the job. It can be set.
 
         The job then continues in a new run, as after a deployment, so one test resumes it at every point.
         """

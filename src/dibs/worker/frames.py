@@ -83,7 +83,7 @@ class Stop(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class InterruptAtCheckpoint(msgspec.Struct, frozen=True, tag=14, array_like=True):
-    """To an executor: the worker is stopping, so each run must end at its next checkpoint."""
+    """To an executor: the worker is stopping, so each run must end at its next checkpoint or step."""
 
 
 class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
@@ -232,6 +232,25 @@ class SaveAnswer(msgspec.Struct, frozen=True, tag=19, array_like=True):
     serial: int | None
 
 
+class StepRequest(msgspec.Struct, frozen=True, tag=25, array_like=True):
+    """From an executor: the next entries of a run's journal, with a step that waits until they are stored."""
+
+    number: int
+    #: Counts the requests of the executor.
+    ticket: int
+    entries: list[bytes]
+    #: The job's new header `STEPS`.
+    header: str
+    #: See `StepNote`.
+    is_first: bool
+
+
+class StepAnswer(msgspec.Struct, frozen=True, tag=26, array_like=True):
+    """To an executor: the entries of this request are stored."""
+
+    ticket: int
+
+
 class Warned(msgspec.Struct, frozen=True, tag=13, array_like=True):
     """From an executor: a warning for the worker's log, which the app's logging configuration cannot hide."""
 
@@ -344,6 +363,8 @@ Frame = (
     | ProgressFrame
     | SaveRequest
     | SaveAnswer
+    | StepRequest
+    | StepAnswer
     | Warned
     | OverMemory
     | Lingering

@@ -6,6 +6,7 @@ import pytest
 
 from dibs import BrokerError, Dibs, Done
 from tests.conformance.asking import a_run
+from tests.support.steps import StepWriter
 from tests.support.streams import Writer, read
 from tests.support.waiting import job, receive
 
@@ -71,3 +72,22 @@ def test_a_job_whose_entries_are_rejected_does_not_end_before_they_are_stored(ap
     postgres_world.sql("ALTER TABLE dibs.dibs_journal DROP CONSTRAINT closed")
 
     assert read(handle) == ["a"]
+
+
+def test_the_steps_of_all_jobs_take_one_statement_and_a_header_commits_with_its_first(writers, postgres_world):
+    consumer, costs = writers[0].consumer, []
+    connection, shared = consumer._thread._session.connection, consumer._thread._consumer
+    steppers, note = [StepWriter(consumer, writer.delivery) for writer in writers], shared.note
+
+    def count(notes):
+        before = connection.round_trips, connection.statements
+        note(notes)
+        costs.append((connection.round_trips - before[0], connection.statements - before[1]))
+
+    shared.note = count
+    for name in "ab":
+        consumer.note([each.note_step(name) for each in steppers])
+
+    assert (costs, [each.stored for each in steppers]) == ([(1, 3), (1, 1)], [["a", "b"]] * 50)
+    commits = "SELECT xmin::text FROM dibs.dibs_calls UNION SELECT xmin::text FROM dibs.dibs_journal WHERE start = 0"
+    assert len(postgres_world.sql(commits)) == 1

@@ -225,8 +225,15 @@ class RabbitBroker:
         with closing(self.each_dead(queue, selection)) as letters:
             yield from map(cause_of, letters)
 
-    def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
-        count = self._dead_letters(queue).replay(self.gate.with_merged(selection), starts)
+    def replay(
+        self,
+        queue: str,
+        selection: Selection = EVERY,
+        *,
+        starts: Iterator[int] | None = None,
+        forgets: Collection[str] = (),
+    ) -> int:
+        count = self._dead_letters(queue).replay(self.gate.with_merged(selection), starts, forgets)
         if selection.ids and not count and self._has_ledger and self._has_flows():
             for job_id, ending in self.ledger.endings(selection.ids).items():
                 if ending.reason == "dependency":

@@ -145,8 +145,15 @@ class SqlBroker:
     def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[Cause]:
         yield from self._admin().dead_letters(queue).causes(selection)
 
-    def replay(self, queue: str, selection: Selection = EVERY, *, starts: Iterator[int] | None = None) -> int:
-        return self._admin().dead_letters(queue).replay(selection, starts)
+    def replay(
+        self,
+        queue: str,
+        selection: Selection = EVERY,
+        *,
+        starts: Iterator[int] | None = None,
+        forgets: Collection[str] = (),
+    ) -> int:
+        return self._admin().dead_letters(queue).replay(selection, starts, forgets)
 
     def drop(self, queue: str, selection: Selection, *, on_batch: Callable[[int], None] = ignore_batch) -> int:
         return self._admin().dead_letters(queue).drop(selection, on_batch)

@@ -8,13 +8,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Iterable, Mapping
+from itertools import groupby
+from operator import itemgetter
 from typing import Literal
 
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, STALLED
+from dibs.ledger.job_info import StepInfo
 from dibs.ledger.journal_pages import PAGE_BYTES, JournalPage, PageRequest
 from dibs.model.headers import JOURNAL
-from dibs.model.journal import with_offsets
+from dibs.model.journal import STEP_TAG, with_offsets
+from dibs.model.steps import list_steps
 
 #: The entries of a job without the header are those of an earlier job with its id, which an older version deleted.
 HAS_HEADER = f"""coalesce(headers, '') LIKE '%"{JOURNAL}":%'"""
@@ -32,6 +36,11 @@ PAGES = f"""
 SELECT place, id, queue, task, CASE WHEN state = {DELAYED} AND due = {STALLED} THEN {DEAD} ELSE state END,
        CASE WHEN counts THEN {_END} ELSE 0 END, start, data
 FROM ({WANTED}) AS wanted CROSS {JOB} {ENTRIES}
+"""
+# Served by the primary key. Unlike `substr`, `length` reads no large value.
+STEPS = f"""
+SELECT job, data FROM {BY_KEY} WHERE job IN (SELECT value FROM json_each(?))
+AND CASE WHEN length(data) < 2048 THEN substr(data, 2, 1) IN (?, ?) ELSE false END ORDER BY job, start
 """
 _ADD = "INSERT INTO dibs_journal (job, start, data) VALUES (?, ?, ?) ON CONFLICT DO NOTHING"
 # Served by the primary key, and the next two also by the index of the ids.
@@ -85,6 +94,18 @@ def read_pages(
         found = read(list(set(merged.values()))) if merged else {}
         pages |= {request: found[resolved] for request, resolved in merged.items() if resolved in found}
     return pages
+
+
+def read_steps(connection: Connection, ids: Collection[str]) -> dict[str, list[StepInfo]]:
+    """Return `JobInfo.steps` for those of the jobs that have a journal."""
+    rows = connection.execute(STEPS, (json.dumps(list(ids)), b"\0", bytes([STEP_TAG]))).fetchall()
+    return {
+        job_id: [
+            StepInfo(name=step.name, started=step.started, ended=step.ended, result_bytes=step.result_bytes)
+            for step in list_steps(bytes(data) for _, data in own)
+        ]
+        for job_id, own in groupby(rows, itemgetter(0))
+    }
 
 
 def add(connection: Connection, job_id: str, entries: Iterable[bytes], offset: int = 0) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.tables import tags
+from dibs.brokers.tables import journal, tags
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import BODY, read_time, select_list
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, DUE, PENDING, READY, RUNNING, STALLED
@@ -34,7 +34,7 @@ from dibs.ledger.job_info import (
 from dibs.ledger.privacy import for_operator
 from dibs.model.body import as_written
 from dibs.model.checkpoints import count_snoozes, read_saved
-from dibs.model.headers import SNOOZE_REASON, read_tags, user_headers
+from dibs.model.headers import SNOOZE_REASON, STEPS, read_tags, user_headers
 from dibs.model.message import now_ms
 
 #: The states, by their stored numbers. A delayed job that is due is reported as ready.
@@ -218,7 +218,14 @@ def scope(prefix: str, hidden: Collection[str]) -> dict[str, str]:
     return {"low": prefix, "high": prefix + _LAST_CHARACTER, "hidden": json.dumps(list(hidden))}
 
 
-def job(connection: Connection, id: str, *, prefix: str = "", now: int | None = None) -> JobInfo | None:  # noqa: A002
+def job(
+    connection: Connection,
+    id: str,  # noqa: A002
+    *,
+    prefix: str = "",
+    now: int | None = None,
+    is_index: bool = False,
+) -> JobInfo | None:
     """Return a job with all its details, or None if it is unknown.
 
     Args:
@@ -226,20 +233,23 @@ def job(connection: Connection, id: str, *, prefix: str = "", now: int | None = 
         id: the job's.
         prefix: the namespace with its dot, or "".
         now: in ms since 1970; None is the current time.
+        is_index: the tables are RabbitMQ's index, whose jobs lack the header `STEPS`.
     """
     row = connection.execute(BY_ID, (id, prefix, prefix + _LAST_CHARACTER)).fetchone()
     if row is None:
         return None
     info = _to_info(_Summary(*row), now=now_ms() if now is None else now, prefix=prefix)
-    return _detailed(connection, [info]).get(info.id, info)
+    return _detailed(connection, [info], is_index=is_index).get(info.id, info)
 
 
-def find(connection: Connection, ids: Collection[str], *, prefix: str = "", now: int | None = None) -> list[JobInfo]:
+def find(
+    connection: Connection, ids: Collection[str], *, prefix: str = "", now: int | None = None, is_index: bool = False
+) -> list[JobInfo]:
     """Return the known jobs among these. See `Ledger.find`, and `job` for the options."""
     now = now_ms() if now is None else now
     rows = connection.execute(BY_IDS, (json.dumps(list(ids)), prefix, prefix + _LAST_CHARACTER)).fetchall()
     found = [_to_info(_Summary(*row), now=now, prefix=prefix) for row in rows]
-    detailed = _detailed(connection, [info for info in found if info.status in ENDED])
+    detailed = _detailed(connection, [info for info in found if info.status in ENDED], is_index=is_index)
     return [detailed.get(info.id, info) for info in found]
 
 
@@ -525,7 +535,7 @@ def to_status(state: int, due: int | None, now: int) -> Status:
     return _MARKS.get(due) or ("ready" if due is None or due <= now else "delayed")
 
 
-def _detailed(connection: Connection, infos: list[JobInfo]) -> dict[str, JobInfo]:
+def _detailed(connection: Connection, infos: list[JobInfo], *, is_index: bool) -> dict[str, JobInfo]:
     """Return these jobs by id, with the fields that a list leaves out.
 
     A job may be missing, because RabbitMQ's index is read without a transaction.
@@ -537,7 +547,14 @@ def _detailed(connection: Connection, infos: list[JobInfo]) -> dict[str, JobInfo
     runs: dict[str, list[list[Any]]] = {}
     for job_id, *run in earlier:
         runs.setdefault(job_id, []).append(run)
-    return {job_id: _with_details(by_id[job_id], own, runs.get(job_id, [])) for job_id, *own in details}
+    found, with_steps = {}, []
+    for job_id, *own in details:
+        found[job_id] = _with_details(by_id[job_id], own, runs.get(job_id, []))
+        if (is_index or STEPS in tags.read_headers(own[3])) and not found[job_id].is_private:
+            with_steps.append(job_id)
+    for job_id, steps in journal.read_steps(connection, with_steps).items() if with_steps else ():
+        found[job_id] = msgspec.structs.replace(found[job_id], steps=steps)
+    return found
 
 
 def _with_details(info: JobInfo, details: list[Any], run_rows: list[list[Any]]) -> JobInfo:

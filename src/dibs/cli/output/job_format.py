@@ -16,7 +16,7 @@ from msgspec.structs import asdict
 from dibs.brokers.flows.contract import Neighbours
 from dibs.brokers.gate import Blocker
 from dibs.cli.output.formatting import age, clock, count, cut, header_lines, iso, pretty, span, text_of
-from dibs.ledger.job_info import JobInfo, Progress, RunInfo
+from dibs.ledger.job_info import JobInfo, Progress, RunInfo, StepInfo
 from dibs.model.serialization.encrypted import with_labels
 from dibs.model.tracebacks import gist
 from dibs.operations.actions import impact
@@ -29,6 +29,8 @@ from dibs.text.rates import format_rate
 
 _EMPTY_LOG = "log: empty; only lines that reach the root logger are kept, not print() or levels that are turned off"
 _COVERS = ", which has fanned out and keeps the key until its children have ended"
+#: The most steps on a job's page.
+_MOST_STEPS = 50
 _PRIVATE = "private: not shown"
 #: The maximum and minimum width of a job's details, in characters.
 _MOST_DETAILS, _LEAST_DETAILS = 200, 16
@@ -76,6 +78,10 @@ def as_whole_json(info: JobInfo) -> dict[str, Any]:
         ],
         "headers": info.headers,
         "checkpoints": info.checkpoints,
+        "steps": [
+            asdict(step) | {"started": iso(step.started, dt.UTC), "ended": iso(step.ended, dt.UTC)}
+            for step in info.steps
+        ],
         "snoozes": info.snoozes,
         "snooze_reason": info.snooze_reason,
         "log": info.log,
@@ -163,6 +169,9 @@ def as_page(
     lines += flow
     if info.checkpoints:
         lines += ["", "checkpoints:", *(_checkpoint(name, value) for name, value in info.checkpoints.items())]
+    if info.steps:
+        which = f", the last {_MOST_STEPS} of {len(info.steps):,}" if len(info.steps) > _MOST_STEPS else ""
+        lines += ["", f"steps{which}:", *map(_saved_step, info.steps[-_MOST_STEPS:])]
     if info.headers:
         lines += ["", "headers:", *header_lines(info.headers)]
     if info.runs:
@@ -196,6 +205,11 @@ def _status(info: JobInfo) -> str:
 
 def _checkpoint(name: str, value: object) -> str:
     return "  " + cut(f"{name}: {with_labels(json.dumps(value, ensure_ascii=False))}", _MOST_DETAILS)
+
+
+def _saved_step(step: StepInfo) -> str:
+    took, size = span(step.ended - step.started), count(step.result_bytes, "byte", "bytes")
+    return f"  {clock(step.started)}  {took:>8}  {size:>13}  {step.name}"
 
 
 def _cancel(info: JobInfo, now: float) -> str | None:

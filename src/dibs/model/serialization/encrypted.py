@@ -36,18 +36,20 @@ class NotEncrypted(TypeError):
 class Encrypted:
     """The base of `Secret`, which the codec cannot import."""
 
-    __slots__ = ("_changes", "_hint", "_token")
+    __slots__ = ("_changes", "_hint", "_is_restored", "_token")
 
     #: The type to which the decrypted JSON is restored.
     _hint: Any
     #: How that changes the value from which the secret was made. It shows no data.
     _changes: str | None
     _token: str
+    #: Only set if it was restored from a token.
+    _is_restored: bool
 
     @classmethod
     def _of(cls, token: str, hint: Any) -> Self:
         secret = object.__new__(cls)
-        secret._token, secret._hint, secret._changes = token, hint, None
+        secret._token, secret._hint, secret._changes, secret._is_restored = token, hint, None, True
         return secret
 
 
@@ -55,6 +57,11 @@ def is_secret(hint: Any) -> bool:
     """Tell whether an annotation is `Secret` or `Secret[T]`."""
     kind = typing.get_origin(hint) or hint
     return type(kind) is type and issubclass(kind, Encrypted)
+
+
+def is_new_secret(value: object) -> bool:
+    """Tell whether a value is a secret that was not restored from a token."""
+    return isinstance(value, Encrypted) and not hasattr(value, "_is_restored")
 
 
 def write_secret(secret: Encrypted) -> dict[str, str]:

@@ -56,6 +56,8 @@ class Account:
         self.given: dict[str, str] = {}
         #: The items that each run of a job with a checkpoint finished, in order, by the run's id.
         self.items: dict[str, list[int]] = {}
+        #: For each run, the steps that have returned, in order. The detail is the run that called the step.
+        self.steps: dict[str, list[Event]] = {}
         #: When, and in which processes, the arguments of each job with `on_crash="bury"` were decoded.
         self.decoded: dict[str, list[Event]] = {}
         #: When the operator first saw each dead letter, and first replayed, dropped or cancelled each job.
@@ -111,14 +113,19 @@ class Account:
             case "start":
                 self._open[event.run] = RecordedRun(event.job, event.number, event.pid, event.at, id=event.run)
                 self._put(self._open[event.run])
-            case "pulse" | "item":
-                if event.kind == "item":
-                    self.items.setdefault(event.run, []).append(int(event.detail))
-                self.runs[event.job].remove(self._open[event.run])
-                self._open[event.run] = msgspec.structs.replace(self._open[event.run], pulse=event.at)
-                self._put(self._open[event.run])
+            case "pulse" | "item" | "step":
+                self._advance(event)
             case "end" | "fail":
                 self._end(event)
+
+    def _advance(self, event: Event) -> None:
+        if event.kind == "item":
+            self.items.setdefault(event.run, []).append(int(event.detail))
+        elif event.kind == "step":
+            self.steps.setdefault(event.run, []).append(event)
+        self.runs[event.job].remove(self._open[event.run])
+        self._open[event.run] = msgspec.structs.replace(self._open[event.run], pulse=event.at)
+        self._put(self._open[event.run])
 
     def _end(self, event: Event) -> None:
         begun = self._open.pop(event.run)

@@ -26,7 +26,7 @@ K = TypeVar("K", bound=str)
 
 #: What a job does. `flaky` fails on its first run. `hopeless` always fails, so it becomes a dead letter. `killer`
 #: kills its executor once, and `poison` kills it on every run. `saving` works through items, and saves a checkpoint
-#: after each.
+#: after each. `long` saves steps, and fails once.
 Kind = Literal["quick", "medium", "long", "async", "flaky", "hopeless", "killer", "poison", "saving"]
 #: The kinds of fault. `session` kills a supervisor and its executors at once. `stop` sends SIGTERM to a supervisor.
 #: `freeze` suspends a supervisor for a while (SIGSTOP). `everybody` kills all workers and producers at once. `leader`

@@ -19,6 +19,7 @@ from dibs.errors import LedgerUnavailable
 from dibs.model.backoff import Backoff
 from dibs.model.message import new_id
 from dibs.outcome import Retry
+from dibs.steps import step
 from dibs.stream import Stream
 from dibs.task import AnyTask, Task
 from dibs.tools.chaos.plan import ITEM, PlannedJob
@@ -92,6 +93,30 @@ def saving(items: int, *, last: Checkpoint[int] = Checkpoint(0)) -> None:
             last.save(item)
 
 
+@step(by="number")
+def pay(number: int, run: str) -> str:
+    """Return the run that has called it."""
+    del number
+    time.sleep(PULSE)
+    return run
+
+
+@_task()
+def stepping(steps: int) -> None:
+    """Call steps, and record for each which run has paid for it. After a third of them, fail once."""
+    with recorded() as run:
+        for number in range(steps):
+            try:
+                payer = pay(number, run)
+            except LedgerUnavailable:  # the other checks work with `ledger=off`
+                time.sleep(PULSE)
+                EVENTS.write("pulse", current_job().id, run=run)
+                continue
+            EVENTS.write("step", current_job().id, run=run, detail=payer)
+            if number == steps // 3 and current_job().attempt == 1:
+                raise Retry(delay=0.1)
+
+
 @_task()
 def flaky(how: str) -> None:
     """Fail on the first run, with an exception or by requesting a retry. Only that run writes an item."""
@@ -131,6 +156,8 @@ def call_of(order: PlannedJob) -> tuple[AnyTask, tuple[Any, ...]]:
             return awork, (order.seconds,)
         case "saving":
             return saving, (order.items,)
+        case "long" if order.series is None:
+            return stepping, (round(order.seconds / PULSE),)
         case "flaky":
             return flaky, (order.how,)
         case "hopeless":

@@ -19,6 +19,7 @@ from dibs.tools.chaos.processes import UnexpectedExit
 from dibs.tools.chaos.redelivery import SETTLING, Waits, measure
 from dibs.tools.chaos.series import SeriesCheck, SeriesReport
 from dibs.tools.chaos.server import Outage
+from dibs.tools.chaos.steps import StepReport, check_steps
 from dibs.tools.chaos.streams import StreamReport
 from dibs.tools.chaos.ticks import TickReport
 from dibs.tools.harness.screen import Figure
@@ -93,6 +94,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     ticks: TickReport
     checkpoints: CheckpointReport
     streams: StreamReport
+    steps: StepReport
     once: OnceReport
     #: None without `--limits`, and with `--flows`.
     limits: LimitReport | None
@@ -106,7 +108,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     def affected(self) -> list[str]:
         """The ids of the jobs for which a guarantee was broken."""
         jobs = [*self.lost, *self.wrongly_dead, *self.stored_though_refused, *self.checkpoints.skipped]
-        jobs += self.once.repeated + self.once.unstarted + list(self.streams.wrong)
+        jobs += self.once.repeated + self.once.unstarted + list(self.streams.wrong) + list(self.steps.repeated)
         if self.limits is not None:
             jobs += self.limits.missed_calls + [job for overlap in self.limits.overlaps for job in overlap.jobs]
         if (series := self.series) is not None:
@@ -163,6 +165,7 @@ def judge(account: Account, findings: Findings) -> Verdict:
         ticks=findings.ticks,
         checkpoints=check_checkpoints(account, findings.orders, findings.strikes),
         streams=findings.streams,
+        steps=check_steps(account, findings.strikes, findings.outages),
         once=once.report(findings.orders, dead, has_copies=findings.server.startswith("RabbitMQ")),
         limits=limits,
         series=series,
@@ -238,6 +241,9 @@ def lines(report: Verdict) -> list[Figure]:
     if (streams := report.streams).jobs:
         rows.append(Figure("streams", str(streams.jobs), f"read live; {streams.replaced} had items replaced"))
         rows.append(_none("wrong streams", list(streams.wrong)))
+    if (steps := report.steps).called:
+        rows.append(Figure("steps", str(steps.called), f"called; later runs reused {steps.reused} results"))
+        rows.append(_none("repeated steps", list(steps.repeated)))
     if report.once.jobs:
         rows += _once_lines(report.once)
     if report.limits is not None:

@@ -10,6 +10,7 @@ from dibs.brokers.contract import Broker
 from dibs.brokers.move_contract import BATCH_BYTES, MoveItem
 from dibs.errors import LedgerUnavailable
 from dibs.model.journal import has_journal, read_size, with_journal
+from dibs.model.steps import may_have_steps
 
 
 def with_journals(origin: Broker, pieces: Sequence[MoveItem]) -> Iterator[list[MoveItem]]:
@@ -17,7 +18,10 @@ def with_journals(origin: Broker, pieces: Sequence[MoveItem]) -> Iterator[list[M
     # On RabbitMQ, a job whose worker has died lacks the header.
     may_lack_header = not origin.capabilities.is_ledger_exact
     asked = [
-        each.id for each in pieces if has_journal(each.message.headers) or (may_lack_header and each.is_doubtful)
+        each.id
+        for each in pieces
+        if has_journal(each.message.headers)
+        or (may_lack_header and (each.is_doubtful or may_have_steps(each.message)))
     ]
     try:
         sizes = origin.ledger.journal_sizes(asked) if asked else {}

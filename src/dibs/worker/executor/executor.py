@@ -18,6 +18,7 @@ from dibs.brokers.url import scheme_of
 from dibs.client.state import state_of
 from dibs.current import RUNS_HERE
 from dibs.errors import SecretError
+from dibs.execution.earlier_steps import StepHost
 from dibs.execution.hooks import name_of
 from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import has_handlers
@@ -170,6 +171,7 @@ class Executor:
         scheme = scheme_of(absolute_url(app))
         self.link.largest_batch, self.link.is_lost_early = scheme.most_held // 3, scheme.is_lost_early
         self.link.has_ledger = address.options.get("ledger") != "off"
+        self.sender.step_host = StepHost(lambda: app.broker.ledger, hooks_of(app), scheme.has_log_ledger)
         RUNS_HERE.append(self.isolation.running)
         self.link.on_reconcile = functools.partial(self._on_reconcile, copy_context())
         self.link.send(

@@ -50,6 +50,7 @@ from dibs.worker.frames import (
     Start,
     StartAnswer,
     Starts,
+    StepAnswer,
     Stop,
     Superseded,
     TimerStarted,
@@ -123,6 +124,8 @@ class SupervisorLink:
         self.start_answers: dict[int, StartAnswer] = {}
         #: The serial number of the last stored save, by run number. Infinite if the run must wait no more.
         self.save_answers: dict[int, float] = {}
+        #: The function that ends the wait of each step, by ticket.
+        self.step_waits: dict[int, Callable[[], object]] = {}
         #: Reads the frames for a run that waits for one. An event loop replaces it, because that run may block it.
         self.poll_while_waiting: Callable[[], None] = self.poll
         #: Called on the thread that reads a `CancelRuns` frame.
@@ -200,7 +203,7 @@ class SupervisorLink:
         """Return whether `read` would not block. The caller must hold `reading`."""
         return bool(self._frames.poll(0))
 
-    def read(self) -> None:
+    def read(self) -> None:  # noqa: C901 -- one case per frame
         """Read and store the frames that have arrived."""
         for frame in self._receive():
             match frame:
@@ -212,6 +215,8 @@ class SupervisorLink:
                     self.start_answers[frame.number] = frame
                 case SaveAnswer(number=number, serial=serial):
                     self.save_answers[number] = max(serial or math.inf, self.save_answers.get(number, 0))
+                case StepAnswer(ticket=ticket):
+                    self.step_waits.pop(ticket, _leave)()
                 case Stop():
                     self.is_stopped = True
                 case InterruptAtCheckpoint():
@@ -345,7 +350,7 @@ class SupervisorLink:
 
 
 def _leave() -> None:
-    """Do nothing: no run has started yet, and later runs check for cancellation when they start."""
+    """Do nothing: no run has started yet, or a step waits no longer."""
 
 
 class Outbox:

@@ -246,9 +246,11 @@ class BrokerClient:
         """Record an interrupted run without an outcome, for the job's history."""
         self._interrupted.append((delivery, Note(interrupted=run)))
 
-    def append(self, delivery: Delivery, note: Note) -> None:
-        """Keep the next entries of a job's journal for `record`."""
+    def append(self, delivery: Delivery, note: Note, *, is_awaited: bool = False) -> None:
+        """Keep the next entries of a job's journal for `record`. If a step waits for them, they are due at once."""
         self._entries.append((delivery, note))
+        if is_awaited:
+            self._entries_due = 0.0
 
     def release(self, deliveries: Iterable[Delivery]) -> None:
         """Requeue deliveries at the next `record`. This costs no attempt."""

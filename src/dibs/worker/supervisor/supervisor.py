@@ -26,7 +26,7 @@ from dibs.brokers.rates import as_unstarted
 from dibs.brokers.url import read, scheme_of
 from dibs.errors import AppNotFound, DibsError
 from dibs.ledger.job_info import Note
-from dibs.model.headers import CHECKPOINT
+from dibs.model.headers import CHECKPOINT, JOURNAL
 from dibs.model.start_marks import bury_lost_run, has_start_mark
 from dibs.model.tracebacks import gist
 from dibs.outcome import Outcome, Released
@@ -51,6 +51,7 @@ from dibs.worker.frames import (
     StartFailed,
     Starting,
     StartRequest,
+    StepRequest,
     TasksLoaded,
     TimerStarted,
     Warned,
@@ -67,6 +68,7 @@ from dibs.worker.supervisor.executors.slow_starts import SlowStarts
 from dibs.worker.supervisor.executors.template import TemplateHandle
 from dibs.worker.supervisor.features.progress import AwaitedSaves, NoteCollector
 from dibs.worker.supervisor.features.start_marks import StartMarks
+from dibs.worker.supervisor.features.steps import AwaitedSteps
 from dibs.worker.supervisor.idle_exit import IdleExit
 from dibs.worker.supervisor.logins import ExecutorLogin, LoginChannel
 from dibs.worker.supervisor.monitoring.snapshots import SnapshotPublisher
@@ -135,6 +137,7 @@ class Supervisor:
         self._canceller = HeldJobCanceller(self._slots, self._client)
         self._collector = NoteCollector(self._client)
         self._saves = AwaitedSaves(self._client)
+        self._steps = AwaitedSteps(self._client)
         self._marks = StartMarks(self._client)
         self._snapshots = SnapshotPublisher(options, self._slots, self._client, self._collector)
         self._stacks = StackTaker(self._slots, self._client, self._snapshots)
@@ -323,10 +326,11 @@ class Supervisor:
             self._idle_exit.note_turn()
         if self._marks.requests or self._marks.orphans:
             self._marks.serve()
-        if self._saves.requests:
-            self._saves.serve()
         if (lost := self._client.lost()) != self._lost:
             self._on_lost(lost)
+        if self._saves.requests or self._steps.stored:  # last, so that a lost run knows that when its wait ends
+            self._saves.serve()
+            self._steps.serve()
         for executor in self._slots.executors:
             if executor.link.flush() != executor.link.is_clogged:  # `_flush` without a call
                 self._toggle_clogged(executor)
@@ -427,6 +431,8 @@ class Supervisor:
         match frame:
             case ProgressFrame() | SaveRequest():
                 self._on_note(executor, frame)
+            case StepRequest():
+                self._steps.on_frame(executor, frame)
             case Overdue(number=number):
                 self._on_overdue(executor, number)
             case Lingering(number=number, outcome=outcome):
@@ -519,6 +525,9 @@ class Supervisor:
         elif type(outcome) is Released and CHECKPOINT in executor.running[number].message.headers:
             self._client.interrupt(executor.running[number], executor.run_of(number))
             log.info("job handed over at its checkpoint job=%s", ids([executor.running[number]]))
+        elif type(outcome) is Released and JOURNAL in executor.running[number].message.headers:
+            self._client.interrupt(executor.running[number], executor.run_of(number))
+            log.info("job handed over job=%s", ids([executor.running[number]]))
         (delivery,) = self._slots.finish(executor, number)
         self._client.end(delivery, outcome)
         if number in self._collector.runs:
@@ -792,7 +801,7 @@ class Supervisor:
         return min((wait for wait in waits if wait is not None), default=None)
 
     def _recall_all(self) -> None:
-        """Requeue the unstarted jobs (guarantee P5, fair dispatch), and interrupt those with checkpoints."""
+        """Requeue the unstarted jobs (guarantee P5, fair dispatch), and interrupt those with checkpoints or steps."""
         for executor in self._slots.executors:
             self._recall(executor)
             executor.interrupt_at_checkpoints()

@@ -32,6 +32,7 @@ from dibs.brokers.sql.split_batch import SplitBatch, split
 from dibs.brokers.sql.workers import Receipt
 from dibs.brokers.tables.connection import Cursor
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, ReceiptLost, StoreGone
+from dibs.ledger.job_info import StepNote
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.backoff import Backoff
 from dibs.model.headers import FLOW
@@ -308,6 +309,8 @@ class ConsumerThread:
                 self._consumer.note(requests.notes)
             except Rejected as error:
                 _LOG.warning("The progress or the history of running jobs could not be stored. error=%s", error)
+            if any(isinstance(note, StepNote) for _, note in requests.notes):
+                self._mailbox.wake_caller()
             requests.notes = []
             while requests.saves:
                 requests.saves.pop().set_result(None)

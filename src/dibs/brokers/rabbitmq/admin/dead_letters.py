@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -17,6 +17,7 @@ from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import Selection
+from dibs.model.steps import forget_steps
 from dibs.outcome import DeadLetter
 
 
@@ -57,7 +58,7 @@ class DeadQueue:
         if after is not None and after not in passed:
             yield from self.each(selection, after=None)
 
-    def replay(self, selection: Selection, starts: Iterator[int] | None) -> int:
+    def replay(self, selection: Selection, starts: Iterator[int] | None, forgets: Collection[str]) -> int:
         """Enqueue the selected dead letters again, and delete each batch after its confirm.
 
         A crash in between leaves some jobs both ready and dead, and loses none.
@@ -71,7 +72,8 @@ class DeadQueue:
                         chosen.setdefault(received.message.id, (hold, received))
                 if chosen:
                     at = now_ms()  # later outcomes belong to the replay
-                    messages = [wire.without_history(received.message, at) for _, received in chosen.values()]
+                    letters = (forget_steps(received.message, forgets) for _, received in chosen.values())
+                    messages = [wire.without_history(letter, at) for letter in letters]
                     self._revoke(messages)
                     if starts is not None:
                         messages = [replace(message, due=next(starts)) for message in messages]

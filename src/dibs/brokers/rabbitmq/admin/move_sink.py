@@ -27,6 +27,7 @@ from dibs.model import sizes
 from dibs.model.journal import in_batches, with_offsets
 from dibs.model.message import Message, now_ms
 from dibs.model.names import DEAD_SUFFIX
+from dibs.model.steps import list_steps
 from dibs.model.url import Address
 from dibs.outcome import Dead, DeadLetter, is_reason
 
@@ -127,7 +128,9 @@ class RabbitSink:
         if not self._has_ledger:
             why = "It has written output, which needs the ledger. Remove ledger=off from the target's URL."
             return {piece.id: why for piece in pieces if piece.journal}
-        refused = {}
+        why = "It is private and has saved steps, which RabbitMQ's ledger could not erase. Let it end first."
+        refused = {piece.id: why for piece in pieces if piece.message.is_private and list_steps(piece.journal)}
+        pieces = [piece for piece in pieces if piece.id not in refused]
         placed = (((piece.message, at), entry) for piece in pieces for at, entry in with_offsets(piece.journal))
         for batch in in_batches(placed, _RECORD_BYTES):
             producer = self._producer()

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import msgspec
 
-from dibs.brokers.rabbitmq.ledger.index import merges
+from dibs.brokers.rabbitmq.ledger.index import journals, merges
 from dibs.brokers.rabbitmq.ledger.replies import Replies, made_at
 from dibs.brokers.rabbitmq.ledger.streams import Streams
 from dibs.brokers.tables import journal, queries
@@ -41,7 +41,7 @@ from dibs.ledger.periods import HOUR
 from dibs.ledger.privacy import conceal_worker, for_operator
 from dibs.ledger.snapshot import MOST_RUNNING, Running, WorkerInfo, reported_tags
 from dibs.ledger.statistics import MINUTE
-from dibs.model.message import now_ms
+from dibs.model.message import Message, now_ms
 from dibs.model.url import Address
 from dibs.process.closing import close_with
 from dibs.system.forks import PerProcess
@@ -148,7 +148,9 @@ class RabbitLedger(TableLedger):
     def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
         self.refresh()
         follower = self._follower()
-        found = follower.ask(lambda connection: queries.job(connection, merges.resolve(connection, [id]).get(id, id)))
+        found = follower.ask(
+            lambda connection: queries.job(connection, merges.resolve(connection, [id]).get(id, id), is_index=True)
+        )
         if found is None or found.status in ENDED:
             return found
         ping = self._replies().ping(self._timeout)
@@ -298,6 +300,10 @@ class RabbitLedger(TableLedger):
             )
         )
 
+    def journal_of(self, message: Message) -> tuple[list[bytes], int]:
+        self.refresh()
+        return self._follower().ask(lambda connection: journals.read(connection, message))
+
     def counted_since(self) -> int:
         """Return the time from which the index has counts. See `Ledger.counted_since`."""
         found = self._read(lambda connection: connection.execute(_COUNTED_SINCE, (now_ms(),)).fetchone())
@@ -419,7 +425,7 @@ def _follow_merges(
 
 
 def _find(connection: sqlite3.Connection, ids: Collection[str]) -> dict[str, JobInfo]:
-    return {job.id: job for job in queries.find(connection, ids)}
+    return {job.id: job for job in queries.find(connection, ids, is_index=True)}
 
 
 def _find_oldest(

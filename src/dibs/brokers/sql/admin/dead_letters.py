@@ -8,7 +8,7 @@ reasons, tags and groups of errors have no index and are read row by row.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Collection, Generator, Iterator
 from functools import partial
 from typing import Any, TypeVar
 
@@ -107,9 +107,11 @@ class DeadLetters:
                 if fits and _fits(selection, headers, task, reason, error):
                     yield task, reason, error, read_time(died)
 
-    def replay(self, selection: Selection, starts: Iterator[int] | None) -> int:
+    def replay(self, selection: Selection, starts: Iterator[int] | None, forgets: Collection[str]) -> int:
         """Put the selected letters at the end of the queue, and return their number. See `Broker.replay`."""
-        count = self._change(lambda changing, places: changing.replay(self._queue, places, starts), selection)
+        count = self._change(
+            lambda changing, places: changing.replay(self._queue, places, starts, forgets), selection
+        )
         if selection.ids and not count:
             endings = self._read(partial(queries.endings, ids=selection.ids, prefix=self._prefix))
             for job_id, ending in endings.items():

@@ -28,7 +28,7 @@ from dibs.brokers.sql.split_batch import NO_OUTCOMES, Settled, SplitBatch, split
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, Receipt, own_name
 from dibs.errors import BrokerBusy, BrokerError, DibsError, ReceiptLost
-from dibs.ledger.job_info import Note
+from dibs.ledger.job_info import Note, StepNote
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model import message
 from dibs.model.headers import CHECKPOINT
@@ -229,6 +229,9 @@ class SqlConsumer:
         mine = [(delivery, note) for delivery, note in notes if self._is_mine(delivery)]
         if appended := [(delivery, note) for delivery, note in mine if note.entries]:
             self._append(appended)
+            for _, note in appended:
+                if isinstance(note, StepNote):
+                    note.on_stored()
         if any(note.checkpoint is not None for _, note in mine):  # an earlier checkpoint lacks the journal's header
             saved = [delivery for delivery, note in mine if note.checkpoint is not None or note.starts_journal]
             with self._saving(sum(_size_of_save(delivery) for delivery in saved)) as changing:

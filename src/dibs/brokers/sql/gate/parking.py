@@ -15,7 +15,6 @@ from dibs.brokers.sql.gate.turn_table import FairValue
 from dibs.brokers.sql.job_table import JobTable
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import IS_PARKED
-from dibs.model.checkpoints import start_over
 from dibs.model.keys import KEYS, Keys, read_keys, with_keys
 from dibs.model.merging import (
     Merges,
@@ -26,6 +25,7 @@ from dibs.model.merging import (
     mark_replay,
     must_continue,
     refresh,
+    restart,
     restarts,
     shares_content,
 )
@@ -280,7 +280,7 @@ class _Merger:
 
     def _count_older_call(self, job: GatedJob, waiting: Message, call: Message) -> None:
         """Its transaction has committed late, so it too may be about an item that the job has passed."""
-        after = count_older_call(start_over(waiting) if restarts(waiting.headers, call) else waiting, call)
+        after = count_older_call(restart(waiting) if restarts(waiting, call) else waiting, call)
         if after != waiting:
             _set_headers(job, after)
             self._jobs.gate.set_headers(self._connection, job)
@@ -297,7 +297,7 @@ class _Merger:
         if is_debounced(call):
             _set_headers(job, after)
             self._taken[job.seq] = job, call.id
-        elif restarts(waiting.headers, call):
+        elif restarts(waiting, call):
             _set_headers(job, after)
             self._jobs.gate.set_headers(self._connection, job)
         if after != waiting:

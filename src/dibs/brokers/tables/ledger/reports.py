@@ -17,7 +17,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import queue_stats, releases, task_sums
 from dibs.ledger.job_info import Backlog, Calls, JobCounts, JobInfo, JobSelection, Matches, SelectedJob
 from dibs.ledger.statistics import Failure, Minute, PastRuns
-from dibs.model.message import now_ms
+from dibs.model.message import Message, now_ms
 
 if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
@@ -84,6 +84,9 @@ class TableLedger(ABC):
             if (offset := page.entries[-1][0] + len(entries[-1])) >= page.size_bytes:
                 break
         return entries
+
+    def journal_of(self, message: Message) -> tuple[list[bytes], int]:
+        return self.journal(message.id), 0
 
     def journal_sizes(self, ids: Collection[str]) -> dict[str, int]:
         pages = self.journal_pages({(job_id, _BEHIND_ALL) for job_id in ids})

@@ -11,6 +11,7 @@ from _thread import allocate_lock  # bound before gevent can patch it
 from collections import deque
 from collections.abc import Sequence
 
+from dibs.execution.earlier_steps import StepHost
 from dibs.ledger.job_info import Note, Progress
 from dibs.outcome import LOG_LINES
 from dibs.system.forks import PID, PerProcess
@@ -89,6 +90,8 @@ class ProgressSender:
         #: The tasks for which the warning about waiting for other jobs has been logged.
         self.waiting: set[str] = set()
         self.pid = PID.get()
+        #: Set when the executor knows its broker.
+        self.step_host: StepHost | None = None
 
     def has(self, notes: Notes) -> bool:
         """Return whether `add` is unnecessary: the run is already in the next batch, or this is a forked child."""

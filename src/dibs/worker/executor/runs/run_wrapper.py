@@ -14,10 +14,10 @@ from __future__ import annotations
 import logging
 import time
 from _thread import allocate_lock, get_ident, start_new_thread  # bound before gevent can patch it
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 import msgspec
 
@@ -40,7 +40,7 @@ from dibs.worker.options import INTERRUPT_TIMEOUT
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from dibs.model.journal_writer import JournalWriter
+    from dibs.model.journal_writer import FinishedStep, JournalWriter
 
 #: Seconds that an interrupt waits for a call of dibs, which may be waiting for the broker. The job then still has
 #: time to end before its executor is killed.
@@ -71,11 +71,17 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
     _save_wait: SaveWait | None = None
     is_interrupted_at_save: bool = False
     journal: JournalWriter | None = None
+    steps: Any = None
     _has_ended: bool = False
 
     def __repr__(self) -> str:
         """Leave out the arguments, because an error tracker may report local variables."""
         return f"{type(self).__name__}(number={self._number})"
+
+    @property
+    def interrupts(self) -> bool:
+        """False: only a sandbox ends a run after each step."""
+        return False
 
     @property
     def keeps_log(self) -> bool:
@@ -164,6 +170,30 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
         if self.journal is not None and self._number not in self._sender.journals.changed:
             with self._masked():
                 self._sender.journals.add(self._number, self.journal)
+
+    def open_steps(self, create: Callable[[Any], Any]) -> Any:
+        """Return the run's steps."""
+        steps = create(self._sender.step_host)
+        with self._masked(), self._sender.opening.get():
+            self.steps = self.steps or steps
+            return self.steps
+
+    def find_obstacle(self) -> Literal["lost", "stopping"] | None:
+        """Read the supervisor's frames, and return why the run should start no further step."""
+        self._read_frames()
+        return "lost" if self._number in self._link.lost else "stopping" if self._link.must_interrupt else None
+
+    def save_step(self, step: FinishedStep, on_stored: Callable[[], object]) -> Generator[float]:
+        """Send a step, and return the pauses of the wait for its answer."""
+        assert self.journal is not None
+        journals = self._sender.journals
+        with self._masked():
+            ticket = journals.send_step(self._number, self.journal, step, on_stored)
+        return journals.delays(ticket, self._read_frames)
+
+    def _read_frames(self) -> None:
+        with self._masked():
+            self._link.poll_while_waiting()
 
     def progress(self, done: float, total: float | None, note: str) -> None:
         """Record the job's progress."""

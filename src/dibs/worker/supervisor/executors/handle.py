@@ -8,20 +8,19 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import islice
 
 from msgspec.structs import replace
 
 from dibs.brokers.batches import parts_of
-from dibs.ledger.job_info import Note, note_entries
+from dibs.ledger.job_info import Note, note_entries, note_step
 from dibs.model.checkpoints import with_checkpoint
-from dibs.model.headers import CHECKPOINT
 from dibs.model.message import Delivery, now_ms
 from dibs.model.start_marks import with_start_mark
 from dibs.outcome import Outcome, Run
 from dibs.system import inspection
-from dibs.worker.frames import InterruptAtCheckpoint, Lost, Setup, Stop
+from dibs.worker.frames import InterruptAtCheckpoint, Lost, Setup, StepRequest, Stop
 from dibs.worker.supervisor.executors.deadlines import Cancels, TimeLimits
 from dibs.worker.supervisor.executors.executor_process import ExecutorProcess
 from dibs.worker.supervisor.executors.lifecycle import Lifecycle
@@ -180,14 +179,21 @@ class ExecutorHandle:
             self.running[number] = delivery
         return delivery, note
 
+    def keep_step(self, step: StepRequest, on_stored: Callable[[], object]) -> tuple[Delivery, Note]:
+        """Do as `keep_entries` for a step. Every outcome has the new count of steps."""
+        held = self.running[step.number]
+        delivery, note = note_step(held, step.entries, step.header, is_first=step.is_first, on_stored=on_stored)
+        self.running[step.number] = delivery
+        return delivery, note
+
     def keep_start_mark(self, number: int) -> None:
         """Give a run's delivery the start mark that the broker has, so that the job is buried if the run is lost."""
         held = self.running[number]
         self.running[number] = replace(held, message=with_start_mark(held.message))
 
     def interrupt_at_checkpoints(self) -> None:
-        """Ask its runs to end at their next checkpoint."""
-        if any(CHECKPOINT in held.message.headers for held in self.running.values()):
+        """Ask its runs to end at their next checkpoint or step."""
+        if self.running:
             self.link.post(InterruptAtCheckpoint())
 
     def notify_lost(self, receipts: Collection[object]) -> None:

@@ -34,6 +34,7 @@ from dibs.brokers.rabbitmq.queues.consumer.retry_publisher import Republisher
 from dibs.errors import DibsError
 from dibs.model.keys import Declared, Terms, running_of
 from dibs.model.message import Delivery, now_ms
+from dibs.model.steps import mark_uncounted
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -287,7 +288,7 @@ class Participant:
             self.reporter.report_soon()
 
     def _to_delivery(self, job: Assignment) -> Delivery:
-        message = job.message
+        message = mark_uncounted(job.message) if job.message.returns else job.message
         if job.hold.keys is None:  # it has expired by the leader's clock, and must not run without its keys
             message = replace(message, expires=min(message.expires or 0, now_ms() - 1))
         receipt = self._receipts[job.token] = GatedReceipt(key_of(message, job.token), job.position)

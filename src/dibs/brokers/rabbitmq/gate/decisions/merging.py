@@ -16,9 +16,17 @@ from dibs.brokers.rabbitmq.gate.leader.dispatch import STEP_BYTES
 from dibs.brokers.rabbitmq.gate.protocol import CancelNotice
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Enqueued, Merged, Noted
-from dibs.model.checkpoints import UNSAVED, start_over
+from dibs.model.checkpoints import UNSAVED
 from dibs.model.headers import CHECKPOINT
-from dibs.model.merging import bring_forward, find_dropped, is_debounced, is_debounced_late, must_continue, restarts
+from dibs.model.merging import (
+    bring_forward,
+    find_dropped,
+    is_debounced,
+    is_debounced_late,
+    must_continue,
+    restart,
+    restarts,
+)
 from dibs.model.message import Message
 
 #: How many merged ids are remembered.
@@ -45,6 +53,8 @@ class Merger:
         self._aliases: OrderedDict[str, str] = OrderedDict()
         #: The headers of the targets of this step's merges, by token. A large job is loaded only once.
         self._kept: dict[str, dict[str, Any]] = {}
+        #: The targets that have started over in this step.
+        self._restarted: set[str] = set()
 
     def sort_arrivals(self) -> None:
         """Restore the order in which the arrivals were enqueued, which a former leader's renewals have changed."""
@@ -76,6 +86,7 @@ class Merger:
                 if size >= STEP_BYTES:
                     break
         self._kept.clear()
+        self._restarted.clear()
         for token, calls in merges.items():
             if (target := self._backlog.jobs.get(token)) is not None:
                 self._lifecycle.replace(target, calls)
@@ -136,12 +147,13 @@ class Merger:
         return is_waiting
 
     def _restart(self, target: BacklogJob, call: Message, now: int) -> None:
-        """Reset the checkpoints, once per step. `bring_forward` cannot: `BacklogJob.message` has no headers."""
+        """Reset the progress, once per step. `bring_forward` cannot: `BacklogJob.message` has no headers."""
         kept = self._kept[target.token]
-        if restarts(kept, call):
-            del kept[CHECKPOINT]
-            self._backlog.rewrite(target, start_over(self._backlog.load(target)))
-            self._step.records.append((Noted(target.message.id, now, None, None, UNSAVED), None))
+        if target.token not in self._restarted and restarts(replace(target.message, headers=kept), call):
+            self._restarted.add(target.token)
+            self._backlog.rewrite(target, restart(self._backlog.load(target)))
+            if CHECKPOINT in kept:
+                self._step.records.append((Noted(target.message.id, now, None, None, UNSAVED), None))
 
     def _end_call(
         self,
@@ -173,6 +185,7 @@ class Merger:
         if not self._must_stay(call) and not target.wait_entry.is_expired(now):
             self._merge(call, target, now)
             self._kept.clear()
+            self._restarted.clear()
             self._lifecycle.replace(target, [call.token])
 
     def _must_stay(self, job: BacklogJob) -> bool:

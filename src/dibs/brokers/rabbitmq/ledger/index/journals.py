@@ -14,18 +14,26 @@ import msgspec
 
 from dibs.brokers.rabbitmq.ledger.entries import Appended, Enqueued, Entry, Settled, is_earlier
 from dibs.brokers.tables import journal as table
+from dibs.brokers.tables.schema import LAST_MS
 from dibs.model import journal
+from dibs.model.message import Message, now_ms
 
 TABLES = (
     """CREATE TABLE dibs_index_journals (
         id TEXT PRIMARY KEY, enqueued INTEGER, run INTEGER, size INTEGER NOT NULL, is_final INTEGER NOT NULL
     ) STRICT, WITHOUT ROWID""",
+    # At most one row: the time of the index's first entry that has one.
+    "CREATE TABLE dibs_index_start (at INTEGER NOT NULL) STRICT",
 )
+_START = "SELECT at FROM dibs_index_start"
+_SET_START = "INSERT INTO dibs_index_start VALUES (?)"
+_IS_TRIMMED = "SELECT first > 0 FROM dibs_index"
 _ANY = "SELECT 1 FROM dibs_index_journals LIMIT 1"
 # All are served by the primary keys, and the last also by dibs_index_gone.
 _LOAD = "SELECT * FROM dibs_index_journals WHERE id IN (SELECT value FROM json_each(?))"
 _STORE = "INSERT OR REPLACE INTO dibs_index_journals VALUES (?, ?, ?, ?, ?)"
 _DELETE = "DELETE FROM dibs_index_journals WHERE id IN (SELECT value FROM json_each(?)) RETURNING id"
+_ENQUEUED = "SELECT enqueued FROM dibs_index_journals WHERE id = ?"
 _ENTRIES = "SELECT data FROM dibs_journal WHERE job = ? ORDER BY start"
 _GONE = """
 SELECT id FROM dibs_index_beside JOIN dibs_index_journals USING (id) WHERE gone IS NOT NULL AND gone < ?
@@ -49,6 +57,8 @@ class _Journal(msgspec.Struct):
 
 def apply(connection: sqlite3.Connection, decoded: Sequence[Entry]) -> None:
     """Apply the entries that concern journals."""
+    if connection.execute(_START).fetchone() is None and (start := next(filter(None, map(_time_of, decoded)), 0)):
+        connection.execute(_SET_START, (min(start, LAST_MS),))
     if connection.execute(_ANY).fetchone() is None and not any(map(_has_entries, decoded)):
         return
     relevant = [
@@ -72,6 +82,16 @@ def apply(connection: sqlite3.Connection, decoded: Sequence[Entry]) -> None:
     connection.executemany(_STORE, map(msgspec.structs.astuple, journals.values()))
 
 
+def read(connection: sqlite3.Connection, message: Message) -> tuple[list[bytes], int]:
+    """Do as `Ledger.journal_of`."""
+    known = connection.execute(_ENQUEUED, (message.id,)).fetchone()
+    is_own = known is not None and not is_earlier(known[0], message.enqueued)
+    entries = [data for (data,) in connection.execute(_ENTRIES, (message.id,))] if is_own else []
+    if not connection.execute(_IS_TRIMMED).fetchone()[0]:
+        return entries, 0
+    return entries, (connection.execute(_START).fetchone() or (now_ms(),))[0]
+
+
 def delete(connection: sqlite3.Connection, ids: Collection[str]) -> None:
     """Delete the journals of these jobs."""
     if ids and (found := connection.execute(_DELETE, (json.dumps(list(ids)),)).fetchall()):
@@ -81,6 +101,10 @@ def delete(connection: sqlite3.Connection, ids: Collection[str]) -> None:
 def forget(connection: sqlite3.Connection, gone: int) -> None:
     """Delete the journals of the jobs whose number in `dibs_index_beside` is below `gone`."""
     delete(connection, [job_id for (job_id,) in connection.execute(_GONE, (gone,))])
+
+
+def _time_of(entry: Entry) -> int:
+    return max(0, entry.enqueued if isinstance(entry, Enqueued) else getattr(entry, "at", 0))
 
 
 def _has_entries(entry: Entry) -> bool:

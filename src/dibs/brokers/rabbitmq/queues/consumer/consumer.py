@@ -21,12 +21,13 @@ from dibs.brokers.rabbitmq.queues.consumer.checkpoints import HeldCheckpoints
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage, Replacement, replacement_of
 from dibs.brokers.rabbitmq.queues.consumer.journals import HeldJournals
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
+from dibs.brokers.rabbitmq.queues.consumer.recovery import copy_of
 from dibs.brokers.rabbitmq.queues.consumer.start_marks import HeldStartMarks
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rates import as_unstarted, uses_no_start
 from dibs.brokers.schedules import Scheduler
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError, ReceiptLost
-from dibs.ledger.job_info import Note
+from dibs.ledger.job_info import Note, StepNote
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.headers import CHECKPOINT, FLOW, STARTED
 from dibs.model.message import Delivery, Message, now_ms
@@ -166,8 +167,10 @@ class RabbitConsumer:
         """
         self._check_process()
         last_entries: dict[HeldMessage, bytes | None] = {}
+        with_steps: Container[HeldMessage] = ()
         if self._journals.runs:
             outcomes = [each for each in outcomes if not self._journals.hold_back(*each)]
+            with_steps = {each.receipt for each, _ in outcomes if self._journals.has_steps(each.receipt)}
             last_entries = {each.receipt: self._journals.close(each.receipt) for each, _ in outcomes}
         held: list[tuple[HeldMessage, Message, Outcome]] = []
         interrupted: set[HeldMessage] = set()
@@ -186,6 +189,9 @@ class RabbitConsumer:
                 interruption := self._checkpoints.settle(hold, message, outcome, is_lost=is_lost)
             ):
                 interrupted.add(hold)
+            elif hold in with_steps and isinstance(outcome, Released):  # a requeue would not carry their count
+                interruption = RetryIn(0.0, message if hold.is_gated else copy_of(hold, message))
+                interrupted.add(hold)
             if is_accepted:
                 held.append((hold, message, interruption or outcome))
             else:
@@ -203,7 +209,7 @@ class RabbitConsumer:
         interrupted: Container[HeldMessage],
         last_entries: Mapping[HeldMessage, bytes | None],
     ) -> None:
-        """A job in `interrupted` stopped at a checkpoint. It is published like a retry, but has no outcome entry."""
+        """A job in `interrupted` was handed over. It is published like a retry, but has no outcome entry."""
         now = now_ms()
         done: list[HeldMessage] = []
         records: list[tuple[HeldMessage, Replacement]] = []
@@ -282,7 +288,7 @@ class RabbitConsumer:
         for delivery, note in notes:
             header, hold = None, delivery.receipt
             if note.entries and self._has_ledger:
-                self._journals.add(delivery, note.entries)
+                self._journals.add(delivery, note.entries, note.on_stored if isinstance(note, StepNote) else None)
             if note.checkpoint is not None:
                 later = partial(self._note, [(delivery, Note(checkpoint=note.checkpoint))], may_wait=False)
                 if not (may_wait and self._journals.postpone(hold, "note", later)):

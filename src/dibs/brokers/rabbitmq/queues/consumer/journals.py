@@ -49,6 +49,10 @@ class _Run:
         self.is_dropped = False
         #: The newest action of each kind, with the number of entries that it waits for.
         self.actions: dict[str, tuple[int, Callable[[], object]]] = {}
+        #: The same for each step that waits.
+        self.steps: deque[tuple[int, Callable[[], object]]] = deque()
+        #: Its header `STEPS` is newer than that of the published message.
+        self.has_steps = False
         self.end: tuple[Delivery, Outcome] | None = None
         self.deadline = math.inf
 
@@ -63,13 +67,21 @@ class HeldJournals:
         #: The record that is under way, its confirm, and its part of each run.
         self._underway: tuple[LedgerRecord, Future[None], dict[_Run, Appended]] | None = None
 
-    def add(self, delivery: Delivery, added: list[bytes]) -> None:
-        """Accept the next entries of a run."""
+    def add(self, delivery: Delivery, added: list[bytes], on_stored: Callable[[], object] | None) -> None:
+        """Accept the next entries of a run. If they end with a step, `advance` tells it when they are stored."""
         if (run := self.runs.get(delivery.receipt)) is None:
             run = self.runs[delivery.receipt] = _Run(delivery.message)
         run.last = journal.decode_head(added[-1])
         run.unstored += added
         run.count += len(added)
+        if on_stored is not None:
+            run.steps.append((run.count, on_stored))
+            run.has_steps = True
+
+    def has_steps(self, hold: HeldMessage) -> bool:
+        """Tell whether a delivery's run has saved steps that count."""
+        run = self.runs.get(hold)
+        return run is not None and run.has_steps and not run.is_dropped
 
     def postpone(self, hold: HeldMessage, kind: str, action: Callable[[], object]) -> bool:
         """Have `advance` call an action when the run's present entries are stored. False: they are stored now."""
@@ -115,6 +127,8 @@ class HeldJournals:
         now, ended = time.monotonic(), []
         for hold, run in list(self.runs.items()):
             run.was_lost |= self._mailbox.is_lost(hold)
+            while run.steps and run.steps[0][0] <= run.count - len(run.unstored):
+                run.steps.popleft()[1]()
             for kind, (count, action) in list(run.actions.items()):
                 if count <= run.count - len(run.unstored):
                     del run.actions[kind]

@@ -43,6 +43,7 @@ from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.steps import mark_uncounted
 from dibs.model.url import Address
 from dibs.outcome import RetryIn
 
@@ -280,6 +281,7 @@ class Receiver:
             if received.is_again or message.returns:
                 hold.is_again = True
                 message, returns = add_earlier(hold, message, self.settlement.returns.arrive(hold, returns))
+                message = mark_uncounted(message)
                 if received.is_again and may_still_run(hold, message):
                     self._await_stop(hold, message)
                     continue

@@ -1,0 +1,111 @@
+"""Finds a job's saved steps in its journal, and changes which of them count. No I/O.
+
+The journal only grows, so a step is discarded in the job's header: see `SavedSteps`. The header also proves that a
+journal is whole. Each step has the next place in its epoch, and a ledger loses its oldest entries first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from dibs.model.checkpoints import SavedSteps, read_steps
+from dibs.model.headers import CHECKPOINT, JOURNAL, STEPS
+from dibs.model.journal import Entry, Kept, Opened, Output, Sequencer, Stepped, Written, decode
+from dibs.model.message import Message, new_id
+from dibs.model.stream_view import StreamView
+
+#: A step's name, the digest of its arguments, and the number of equal calls before it.
+CallId = tuple[str, bytes, int]
+
+
+class EarlierSteps(NamedTuple):
+    """What a job's earlier runs have saved."""
+
+    #: The result and the items of each call that counts.
+    outputs: dict[CallId, list[Output]]
+    #: The last place, and how many steps up to it the journal lacks.
+    last: int
+    missing: int
+
+
+def find_steps(entries: Iterable[bytes], header: SavedSteps) -> EarlierSteps:
+    """Return the steps in a journal."""
+    decoded = list(map(decode, entries))
+    outputs = {(entry.run, entry.serial): entry for entry in decoded if isinstance(entry, Output)}
+    found: dict[CallId, list[Output]] = {}
+    places, last = set[int](), max(0, header.count)
+    for step, counts in _each_step(decoded):
+        if step.epoch != header.epoch:
+            continue
+        last = max(last, step.place)
+        parts = [outputs.get((step.run, serial)) for serial in range(step.serial - step.parts, step.serial)]
+        if all(parts):
+            places.add(step.place)
+            if counts and step.generation == header.forgotten.get(step.name, 0):
+                found[step.name, step.key, step.number] = list(filter(None, parts))
+    return EarlierSteps(found, last, last - len(places))
+
+
+def list_steps(entries: Iterable[bytes]) -> list[Stepped]:
+    """Return the steps without a header. A discarded one is left out once the job has saved its successor."""
+    steps = [step for step, counts in _each_step(map(decode, entries)) if counts]
+    generations = {step.name: step.generation for step in steps}
+    current = (step for step in steps if step.epoch == steps[-1].epoch and step.generation == generations[step.name])
+    by_call = {(step.name, step.key, step.number): step for step in current}
+    return sorted(by_call.values(), key=lambda step: (step.started, step.place))
+
+
+def _each_step(entries: Iterable[Entry | None]) -> Iterator[tuple[Stepped, bool]]:
+    """Yield each step, and whether its run still had the job."""
+    run = None
+    for entry in entries:
+        if isinstance(entry, Opened):
+            run = entry.run
+        elif isinstance(entry, Stepped):
+            yield entry, run in (None, entry.run)
+
+
+def find_streams(entries: Iterable[bytes], job_id: str, own_run: int) -> dict[str, Sequence[int]]:
+    """Return `StreamView.last_run` for each stream, as it was before this run."""
+    sequencer, views = Sequencer(), dict[str, StreamView]()
+    for entry in map(sequencer.admit, entries):
+        if isinstance(entry, Opened) and entry.run != own_run:
+            for view in views.values():
+                view.apply(entry)
+        elif isinstance(entry, Written | Kept) and entry.run != own_run:
+            if entry.stream not in views:
+                views[entry.stream] = StreamView(job_id, entry.stream)
+            views[entry.stream].apply(entry)
+    return {} if sequencer.has_gap else {stream: view.last_run() for stream, view in views.items()}
+
+
+def may_have_steps(message: Message) -> bool:
+    """Tell whether an earlier run may have saved a step. On RabbitMQ, a run that has died leaves only `returns`."""
+    headers = message.headers
+    return message.task is not None and (STEPS in headers or JOURNAL in headers or message.returns > 0)
+
+
+def mark_uncounted(message: Message) -> Message:
+    """Return a job that RabbitMQ has delivered again, with a mark that outlasts its retries and replays."""
+    if message.task is None or CHECKPOINT in message.headers:
+        return message
+    header = read_steps(message.headers)
+    since = header.uncounted_since or max(message.enqueued or 1, message.due or 1)
+    return replace(header, uncounted_since=since).put(message)
+
+
+def discard_steps(message: Message) -> Message:
+    """Return a job for which no saved step counts."""
+    return SavedSteps(epoch=new_id()).put(message)
+
+
+def forget_steps(message: Message, names: Collection[str]) -> Message:
+    """Return a job for which the saved results of these steps do not count."""
+    if not (names and may_have_steps(message)):
+        return message
+    header = read_steps(message.headers)
+    forgotten = header.forgotten | {name: header.forgotten.get(name, 0) + 1 for name in names}
+    return replace(header, forgotten=forgotten).put(message)

@@ -1,0 +1,79 @@
+"""Saved steps outlast a replay and a move on every broker, and a consumer says when a step is stored."""
+
+from contextlib import closing
+
+import pytest
+
+from dibs import Bury, Dibs, Released, Snooze, current_job
+from dibs.model.checkpoints import read_steps
+from dibs.tools.move.mover import Mover
+from tests.conformance.asking import life
+from tests.support.steps import CALLS, StepWriter, paid
+from tests.support.streams import read
+from tests.support.waiting import TIMEOUT, job, receive, until
+
+SHARED = pytest.mark.parametrize("world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
+
+
+@pytest.fixture(autouse=True)
+def _no_calls():
+    CALLS.clear()
+
+
+def picky():
+    """Accept only a result of a second attempt."""
+    if not current_job().snoozes and paid("a"):
+        raise Snooze(0)
+    if paid("a") == "a1":
+        raise Bury
+    return "accepted"
+
+
+def replay(app, job, **options):
+    until(lambda: app.control.dead(job.id))
+    assert app.control.replay(job.id, **options) == 1
+    return app.drain()
+
+
+def test_a_replay_keeps_the_steps_or_forgets_them(app):
+    job = app.task(name="picky")(picky).enqueue()
+    app.drain()
+
+    replay(app, job)
+    assert CALLS == ["a"]
+    replay(app, job, forget_steps="paid")
+
+    life(app.broker, job.id, lambda info: info.status == "done")
+    assert (CALLS, read(job), [each.name for each in job.info().steps]) == (["a", "a"], ["a"], ["paid"])
+
+
+@SHARED
+@pytest.mark.parametrize("is_source", [False, True])
+def test_a_move_carries_the_steps(app, tmp_path, is_source):
+    with closing(Dibs(f"sqlite:///{tmp_path}/other.db")) as other:
+        source, target = (app, other) if is_source else (other, app)
+        target.task(name="picky")(picky)
+        target.broker.declare(target.declared())
+        job = source.task(name="picky")(picky).enqueue()
+        source.drain()
+        life(source.broker, job.id, lambda info: info.status == "dead")
+        until(lambda: source.broker.queues(["default"])[0].dead == 1)
+
+        Mover(source.broker, target.broker, types={}, on_doubt=print, on_progress=print).run(["default"])
+
+        assert (len(replay(target, job)), CALLS) == (2, ["a"])
+        assert len(target.job(job.id).info().steps) == 1
+
+
+def test_a_step_is_told_when_it_can_be_read_and_a_release_keeps_its_count(app):
+    app.queue("a")
+    app.broker.send([job("a", id="j", task="task")])
+    with closing(app.broker.consume(["a"], limit=1)) as consumer:
+        writer = StepWriter(consumer, *receive(consumer, 1))
+        writer.save("a")
+        until(lambda: not consumer.receive(0) and writer.stored, within=TIMEOUT)
+        assert len(app.broker.ledger.journal_of(writer.delivery.message)[0]) == 3
+
+        writer.settle(Released())
+
+        assert read_steps(receive(consumer, 1)[0].message.headers).count == 1

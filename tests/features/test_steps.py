@@ -1,0 +1,166 @@
+"""Steps with real workers that are killed, stopped and cut off."""
+
+import signal
+import time
+from collections import Counter
+from contextlib import ExitStack, closing
+from types import SimpleNamespace
+
+import pytest
+
+from dibs import JobFailed
+from tests.features.lost_workers import PORT
+from tests.features.step_tasks import make_app
+from tests.support.evidence import events
+from tests.support.proxy import Proxy
+from tests.support.streams import read
+from tests.support.waiting import TIMEOUT, until
+from tests.support.workers import Worker, is_alive
+
+ON_SERVERS = pytest.mark.parametrize("shared_world", ["postgres", "rabbitmq"], indirect=True)
+ON_SQLITE = pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)
+
+
+@pytest.fixture
+def stage(shared_world, tmp_path):
+    namespace, log = getattr(shared_world, "namespace", ""), tmp_path / "events"
+
+    def start_worker(url=shared_world.url, *, name="app", slots=8, may_die=False):
+        command = [f"tests.features.step_tasks:{name}", "--url", url, "-p", "1", "-c", str(slots)]
+        env = {"DIBS_TEST_NAMESPACE": namespace, "DIBS_TEST_LOG": str(log)}
+        worker = stack.enter_context(Worker(*command, directory=tmp_path / "logs", env=env))
+        return worker if may_die else worker.wait_ready()
+
+    def calls(kind="call"):
+        return Counter(event.key for event in events(log, kind))
+
+    with ExitStack() as stack:
+        app = stack.enter_context(closing(make_app(shared_world.url, namespace)))
+        yield SimpleNamespace(
+            app=app,
+            enqueue=lambda task, *args: app.tasks[task].enqueue(task, *args),
+            start_worker=start_worker,
+            tell=lambda word: log.with_name(word).touch(),
+            calls=calls,
+            await_call=lambda tasks, letter, count=1: until(
+                lambda: all(calls()[f"{task} {letter}"] >= count for task in tasks)
+            ),
+        )
+
+
+def test_a_kill_repeats_only_the_call_under_way_and_a_stop_repeats_none(stage):
+    tasks = ["plain", "awaiting", "own_loop", "threaded", "limited"]
+    jobs = [stage.enqueue(task, "aab1c2d") for task in tasks]
+    first = stage.start_worker()
+    stage.await_call(tasks, "1")
+    first.kill()
+
+    second = stage.start_worker()
+    stage.await_call(tasks, "1", 2)
+    stage.tell("1")
+    stage.await_call(tasks, "2")
+    second.signal(signal.SIGTERM)
+    until(lambda: "stopping" in second.log)
+    stage.tell("2")
+    assert second.wait() == 0
+    assert (second.log.count("job handed over"), stage.calls()["plain d"]) == (5, 0)
+    stage.start_worker()
+
+    assert [job.result(TIMEOUT) for job in jobs] == ["aab1c2d"] * 5
+    assert stage.calls() == Counter(f"{task} {letter}" for task in tasks for letter in "aab11c2d")
+    assert ["".join(read(job)) for job in jobs] == ["aab1c2d"] * 5
+    assert [(len(job.info().steps), job.info().attempt) for job in jobs] == [(7, 1)] * 5
+
+
+@ON_SQLITE
+@pytest.mark.parametrize(
+    ("name", "slots", "task"),
+    [("plain_app", 1, "plain"), ("plain_app", 1, "own_loop"), ("plain_app", 3, "plain"), ("app", 1, "blocking")],
+)
+def test_each_kind_of_slot_gets_its_answers_without_waiting_for_the_timeout(stage, name, slots, task):
+    stage.start_worker(name=name, slots=slots)
+
+    assert stage.enqueue(task, "a" * 30).result(TIMEOUT) == "a" * 30
+
+
+@ON_SQLITE
+def test_a_stop_does_not_hand_over_a_job_that_must_not_run_twice(stage):
+    job, worker = stage.enqueue("brittle", "1a"), stage.start_worker()
+    stage.await_call(["brittle"], "1")
+
+    worker.signal(signal.SIGTERM)
+    until(lambda: "stopping" in worker.log)
+    stage.tell("1")
+
+    assert (worker.wait(), job.result(TIMEOUT)) == (0, "1a")
+
+
+@ON_SQLITE
+def test_a_time_limit_and_a_cancel_interrupt_a_step_and_a_forked_child_has_none(stage):
+    stage.start_worker()
+    late, cancelled = stage.enqueue("hasty", "a1"), stage.enqueue("plain", "a1")
+    stage.await_call(["plain"], "1")
+
+    cancelled.cancel()
+
+    with pytest.raises(JobFailed, match="time limit"):
+        late.result(TIMEOUT)
+    until(lambda: cancelled.status() == "cancelled")
+    assert (len(cancelled.info().steps), stage.enqueue("forking").result(TIMEOUT)) == (1, 0)
+
+
+def test_each_saved_step_counts_as_progress_for_the_limit_on_crashes(stage):
+    stage.start_worker(name="plain_app", slots=1)
+
+    assert stage.enqueue("crashing", 4, "executor").result(2 * TIMEOUT) == "survived"
+    with pytest.raises(JobFailed, match="Crash 3 of 3"):
+        stage.enqueue("crashing", 0, "executor").result(2 * TIMEOUT)
+
+
+@pytest.mark.parametrize(("steps", "status"), [(12, "done"), (0, "dead")])
+def test_that_also_holds_for_a_job_that_kills_its_worker(stage, steps, status):
+    job = stage.enqueue("crashing", steps, "worker")
+
+    for _ in range(20):
+        worker = stage.start_worker(name="plain_app", slots=1, may_die=True)
+        until(lambda: not is_alive(worker.pid) or job.status() in {"done", "dead"}, within=2 * TIMEOUT)  # noqa: B023
+        if job.status() in {"done", "dead"}:
+            break
+
+    assert (job.status(), set(stage.calls().values())) == (status, {1})
+
+
+def test_a_merged_call_discards_the_steps_of_a_job_whose_worker_has_died(stage):
+    job, first = stage.enqueue("unique", "a1"), stage.start_worker()
+    stage.await_call(["unique"], "1")
+    stage.app.control.pause_task("unique")
+    stage.start_worker()
+    first.kill()
+    until(lambda: any(run.outcome == "lost" for run in job.info().runs) or job.status() != "running")
+
+    merged = time.time() * 1000
+    until(lambda: stage.enqueue("unique", "a1").info().id == job.id)
+    stage.tell("1")
+    stage.app.control.resume_task("unique")
+
+    assert (job.result(TIMEOUT), [each.started >= merged for each in job.info().steps]) == ("a1", [True, True])
+
+
+@ON_SERVERS
+def test_in_an_outage_a_step_returns_and_a_lost_run_starts_no_other(stage, shared_world):
+    url = shared_world.url + ("?heartbeat=5" if shared_world.name == "rabbitmq" else "")
+    with Proxy(int(PORT.search(url)[0])) as proxy:
+        distant = stage.start_worker(PORT.sub(str(proxy.port), url))
+        job = stage.enqueue("plain", "a1b")
+        stage.await_call(["plain"], "1")
+
+        proxy.refuse()
+        proxy.cut()
+        stage.start_worker()
+        until(lambda: stage.calls()["plain 1"] == 2, within=4 * TIMEOUT)
+        stage.tell("1")
+        until(lambda: "job handed over" in distant.log, within=2 * TIMEOUT)
+        proxy.accept()
+
+        assert (job.result(TIMEOUT), read(job), len(job.info().steps)) == ("a1b", list("a1b"), 3)
+        assert (stage.calls(), stage.calls("returned")["plain 1"]) == ({"plain a": 1, "plain 1": 2, "plain b": 1}, 2)
