@@ -26,7 +26,10 @@ except ImportError:  # the released versions have other names for these internal
         from dibs.worker import health, probes
 
 #: `import *` leaves out the names that other libraries have too.
-PUBLIC_NAMES = [*dibs.__all__, *(name for name in ("Chunk", "Secret", "Stream", "step") if hasattr(dibs, name))]
+PUBLIC_NAMES = [
+    *dibs.__all__,
+    *(name for name in ("Chunk", "Secret", "StepInfo", "Stream", "step") if hasattr(dibs, name)),
+]
 
 
 def interface():

@@ -22,7 +22,7 @@ from bench.apps.tokens import measure, model
 
 _URL, _CONNECTIONS, _TOKENS_PER_WRITE = os.environ["BENCH_URL"], 5, int(os.environ["BENCH_TOKENS_PER_WRITE"])
 #: Named pipes, to the writer and from it.
-_ORDERS, _ANSWERS = (Path(os.environ["BENCH_FOLDER"], name) for name in ("orders", "answers"))
+ORDERS, ANSWERS = (Path(os.environ["BENCH_FOLDER"], name) for name in ("orders", "answers"))
 
 
 @DBOS.step()
@@ -46,13 +46,13 @@ def answer(first: float, count: int) -> None:
     DBOS.close_stream("tokens")
 
 
-def serve() -> None:
-    """Start the workflows of each order."""
+def launch() -> None:
+    """Start DBOS, and create the pipes."""
     DBOS(
         config={
             "name": "bench",
             "system_database_url": _URL,
-            "sys_db_pool_size": _CONNECTIONS,
+            "sys_db_pool_size": int(os.environ.get("BENCH_CONNECTIONS", _CONNECTIONS)),
             "db_engine_kwargs": {"pool_pre_ping": False},
             "notification_coalesce_sec": 0.01,
             "enable_otlp": False,
@@ -60,23 +60,28 @@ def serve() -> None:
         }
     )
     DBOS.launch()
-    os.mkfifo(_ANSWERS)
-    os.mkfifo(_ORDERS)
+    os.mkfifo(ANSWERS)
+    os.mkfifo(ORDERS)
+
+
+def serve() -> None:
+    """Start the workflows of each order."""
+    launch()
     while True:
-        firsts, count = json.loads(_ORDERS.read_text())
+        firsts, count = json.loads(ORDERS.read_text())
         ids = [str(uuid.uuid4()) for _ in firsts]
         for workflow_id, first in zip(ids, firsts, strict=True):
             with SetWorkflowID(workflow_id):
                 DBOS.start_workflow(answer, first, count)
-        _ANSWERS.write_text(json.dumps(ids))
+        ANSWERS.write_text(json.dumps(ids))
 
 
 def start(firsts: Sequence[float], count: int) -> list[str]:
     """Have the writer start the workflows."""
-    while not _ORDERS.exists():
+    while not ORDERS.exists():
         time.sleep(0.05)
-    _ORDERS.write_text(json.dumps([firsts, count]))
-    ids: list[str] = json.loads(_ANSWERS.read_text())
+    ORDERS.write_text(json.dumps([firsts, count]))
+    ids: list[str] = json.loads(ANSWERS.read_text())
     return ids
 
 

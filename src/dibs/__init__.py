@@ -44,7 +44,8 @@ from dibs.errors import (
 from dibs.execution.hooks import JobCall
 from dibs.header import Header
 from dibs.job import Ended, Job, Prepared
-from dibs.ledger.job_info import JobInfo, Page, Progress, RunInfo, StepInfo
+from dibs.ledger.job_info import JobInfo, Page, Progress, RunInfo
+from dibs.ledger.job_info import StepInfo as StepInfo
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.limit import Limit, Unique
 from dibs.model.backoff import Backoff
@@ -131,7 +132,7 @@ else:  # a type checker that saw `__getattr__` would accept every misspelled nam
 
 __version__ = _VERSION
 
-# `Secret`, `Stream`, `Chunk` and `step` are public too, but `import *` must not replace those of other libraries.
+# `Secret`, `Stream`, `Chunk`, `StepInfo` and `step` are public too, but `import *` must not replace a program's own.
 __all__ = [
     "AccessRefused",
     "AppNotFound",
@@ -203,7 +204,6 @@ __all__ = [
     "SecretError",
     "Snooze",
     "StackFrame",
-    "StepInfo",
     "StoreGone",
     "StoreUnusable",
     "Task",

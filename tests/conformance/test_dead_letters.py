@@ -10,6 +10,7 @@ import pytest
 
 from dibs.brokers.contract import Broker
 from dibs.errors import UnknownQueue
+from dibs.model.checkpoints import without_mark
 from dibs.model.message import now_ms
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Dead, Done, Reason
@@ -203,7 +204,7 @@ def test_replay_keeps_the_id_and_starts_at_attempt_one(world: World) -> None:
     assert (again.message.id, again.message.attempt, again.message.crashes) == ("one", 1, 0)
     assert not again.message.is_suspect
     assert (again.message.error, again.message.body, again.message.task) == (None, b"x", "t")
-    assert again.message.headers == {"k": "v"}
+    assert without_mark(again.message).headers == {"k": "v"}
     assert broker.dead("a", limit=1) == []
 
 

@@ -4,12 +4,13 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Bury, Dibs, Released, Snooze, current_job
+from dibs import Bury, Dibs, Released, Snooze, current_job, step
 from dibs.model.checkpoints import read_steps
 from dibs.tools.move.mover import Mover
 from tests.conformance.asking import life
+from tests.conformance.test_journals import count_entries
 from tests.support.steps import CALLS, StepWriter, paid
-from tests.support.streams import read
+from tests.support.streams import HOUR, read, run
 from tests.support.waiting import TIMEOUT, job, receive, until
 
 SHARED = pytest.mark.parametrize("world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
@@ -77,3 +78,25 @@ def test_a_step_is_told_when_it_can_be_read_and_a_release_keeps_its_count(app):
         writer.settle(Released())
 
         assert read_steps(receive(consumer, 1)[0].message.headers).count == 1
+
+
+@pytest.mark.parametrize("world", ["memory", "sqlite", "postgres"], indirect=True)
+def test_a_private_job_continues_hides_its_steps_and_erases_them_at_its_end(app):
+    @step
+    def diagnose() -> str:
+        CALLS.append("diagnose")
+        return "hidden"
+
+    def task():
+        diagnose()
+        if not current_job().snoozes:
+            raise Snooze(HOUR)
+
+    done, cancelled = (run(app, task, private=True) for _ in range(2))
+    assert (done.info().steps, count_entries(app)) == ([], 6)
+
+    cancelled.cancel()
+    assert count_entries(app) == 3
+    app.control.retry(done.id)
+    app.drain()
+    assert (done.status(), len(CALLS), count_entries(app)) == ("done", 2, 0)

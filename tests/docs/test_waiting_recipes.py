@@ -11,9 +11,21 @@ from tests.docs.reader import DOCS, blocks
 from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker
 
-#: Added to a recipe. `follow` makes a flow, and `hold` delays the end of the awaited job's run.
+#: Added to a recipe. `follow` makes a flow, and `hold` delays the end of the awaited job's run. `Table` is shared.
 ADDITIONS = """
 import contextlib, pathlib, time
+
+class Table:
+    def __contains__(self, key):
+        return pathlib.Path(repr(key)).exists()
+
+    def __getitem__(self, key):
+        return True
+
+    def __setitem__(self, key, value):
+        pathlib.Path(repr(key)).touch()
+
+decisions = Table()
 
 @app.task(retries=0)
 def follow(text: str) -> str:
@@ -25,7 +37,7 @@ def hold(job):
     try:
         yield
     finally:
-        if job.task in ("orders.ship", "announcing.render", "plans.export"):
+        if job.task in ("refunds.refund", "announcing.render", "plans.export"):
             with open("runs", "a") as runs:
                 print(job.id, file=runs)
             while pathlib.Path("held").exists():
@@ -66,22 +78,23 @@ def snoozes_of(recipe, job_id):
 
 @pytest.mark.parametrize("is_in_flow", [False, True], ids=["alone", "flow"])
 @pytest.mark.parametrize("is_during_run", [False, True], ids=["snoozed", "running"])
-def test_an_approval_ships_the_order_once(start, tmp_path, is_in_flow, is_during_run):
-    orders = start("reference/checkpoints.md", "orders")
+def test_an_approval_pays_the_refund_once(start, tmp_path, is_in_flow, is_during_run):
+    refunds = start("recipes/approval.md", "refunds")
     runs, held = tmp_path / "runs", tmp_path / "held"
     if is_during_run:
         held.touch()
-    last = enqueue(orders, orders.ship.using(id="ship").prepare(7), is_in_flow=is_in_flow)
-    until(lambda: runs.exists() if is_during_run else snoozes_of(orders, "ship"))
+    last = enqueue(refunds, refunds.refund.using(id="refund").prepare(7), is_in_flow=is_in_flow)
+    until(lambda: runs.exists() if is_during_run else snoozes_of(refunds, "refund"))
 
-    orders.approve(7, "ship")
+    refunds.decide("refund", 500, True)
     if is_during_run:
-        until(lambda: any(snoozes_of(orders, job.id) for job in orders.app.jobs(task="orders.wake").jobs))
+        until(lambda: any(snoozes_of(refunds, job.id) for job in refunds.app.jobs(task="refunds.wake").jobs))
         held.unlink()
 
-    assert last.result(timeout=TIMEOUT) == "shipped 7"
-    until(lambda: [job.status for job in orders.app.jobs(task="orders.wake").jobs] == ["done"])
-    assert runs.read_text().split() == ["ship", "ship"]
+    assert last.result(timeout=TIMEOUT) == "paid"
+    until(lambda: [job.status for job in refunds.app.jobs(task="refunds.wake").jobs] == ["done"])
+    assert runs.read_text().split() == ["refund", "refund"]
+    assert len(refunds.app.job("refund").info().steps) == 4
 
 
 @pytest.mark.parametrize("is_in_flow", [False, True], ids=["alone", "flow"])

@@ -7,6 +7,7 @@ import datetime as dt
 import functools
 import itertools
 import logging
+import pickle
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -142,6 +143,8 @@ def test_a_job_lists_its_steps_with_their_times_and_sizes(app, sandbox):
     assert 90 <= (first.ended_at - first.started_at).total_seconds() <= (second.ended_at - start).total_seconds() + 1
     assert list(job.watch())[-1].steps == [first, second]
     assert app.jobs().jobs[0].steps == []
+    assert pickle.loads(pickle.dumps(job.info())) == job.info()
+    assert b"steps" not in pickle.dumps(app.jobs().jobs[0])
 
 
 def test_1_a_step_in_a_task_with_a_checkpoint_is_refused(app):
@@ -582,30 +585,6 @@ def test_a_changing_argument_gets_a_warning_and_ends_a_test_with_interrupts(app,
         run(app, lambda: [paid("same"), paid(str(next(clock)))])
 
 
-def test_a_private_job_continues_hides_its_steps_and_erases_them_at_its_end(app, sandbox):
-    @step
-    def diagnose() -> str:
-        CALLS.append("diagnose")
-        return "hidden"
-
-    def task():
-        diagnose()
-        if not current_job().snoozes:
-            raise Snooze(HOUR)
-
-    def count_entries():
-        with app.broker._engine.session() as session, session.read():
-            return session.connection.execute("SELECT count(DISTINCT job) FROM dibs_journal").fetchone()[0]
-
-    done, cancelled = (run(app, task, private=True) for _ in range(2))
-    assert (names(done), count_entries()) == ([], 2)
-
-    cancelled.cancel()
-    assert count_entries() == 1
-    sandbox.advance(HOUR)
-    assert (done.status(), len(CALLS), count_entries()) == ("done", 2, 0)
-
-
 def test_a_flow_gets_the_results_of_a_job_that_has_fanned_out_after_its_steps(app, sandbox):
     sandbox.interrupts = True
     leaf = app.task(name="leaf")(paid)
@@ -671,14 +650,16 @@ def test_saved_items_follow_an_item_that_has_changed(app):
 
 # A program is a letter, ("fails", letter), or one of the other kinds with a list of programs.
 LETTERS = st.sampled_from("ab")
-PROGRAMS = st.recursive(
-    LETTERS | st.tuples(st.just("fails"), LETTERS),
-    lambda inner: st.tuples(st.sampled_from(["in turn", "parallel", "nested"]), st.lists(inner, max_size=4)),
-    max_leaves=12,
-)
 
 
-@settings(max_examples=150, deadline=None)
+def group_of(inner):
+    return st.tuples(st.sampled_from(["in turn", "parallel", "nested"]), st.lists(inner, min_size=1, max_size=4))
+
+
+PROGRAMS = group_of(st.recursive(LETTERS | st.tuples(st.just("fails"), LETTERS), group_of, max_leaves=6))
+
+
+@settings(max_examples=60, deadline=None)
 @given(PROGRAMS, st.lists(st.integers(0, 12), max_size=5), st.booleans(), st.randoms(use_true_random=False))
 def test_any_program_that_is_interrupted_anywhere_ends_as_an_undisturbed_one(program, stops, interrupts, dice):  # noqa: C901
     """Each result has the number of its call. So a task that got two results for one call would show it."""

@@ -65,6 +65,11 @@ def crashing(key, steps, victim):
     return "survived"
 
 
+@step(name="quiet")
+def keep_quiet(key: str) -> str:
+    return key
+
+
 def forking(key):
     if (pid := os.fork()) == 0:
         with suppress(UsageError):
@@ -81,6 +86,7 @@ def make_app(url, namespace, *, has_loop=True):
     app.task(name="limited", limit=Limit("many", running=10))(plain)
     app.task(name="unique", unique=True)(plain)
     app.task(name="brittle", on_crash="bury")(plain)
+    app.task(name="private", private=True)(keep_quiet)
     app.task(name="hasty", timeout=0.5)(plain)
     return app
 

@@ -109,6 +109,15 @@ def test_a_time_limit_and_a_cancel_interrupt_a_step_and_a_forked_child_has_none(
     assert (len(cancelled.info().steps), stage.enqueue("forking").result(TIMEOUT)) == (1, 0)
 
 
+def test_only_rabbitmq_refuses_the_step_of_a_private_job(stage, shared_world):
+    job = stage.enqueue("private")
+    stage.start_worker()
+
+    until(lambda: job.status() in {"done", "dead"})
+
+    assert job.status() == ("dead" if shared_world.name == "rabbitmq" else "done")
+
+
 def test_each_saved_step_counts_as_progress_for_the_limit_on_crashes(stage):
     stage.start_worker(name="plain_app", slots=1)
 

@@ -156,7 +156,6 @@ _POSTGRES = Scheme(
     is_libpq=True,
     suffix=r"(?s:.*)",
     is_lost_early=True,
-    has_log_ledger=True,
     is_database=True,
 )
 _AMQP_OPTIONS = frozenset({"heartbeat", "index", "ledger", "ledger_age", "ledger_bytes"})
@@ -173,6 +172,7 @@ _AMQP = Scheme(
     with_tls="amqps",
     port=5672,
     most_held=256,
+    has_log_ledger=True,
     messaging_system="rabbitmq",
 )
 

@@ -21,12 +21,12 @@ from dibs.current import IN_STEP, RUNNING, CurrentJob, StepOutput, is_beside_job
 from dibs.errors import BadArguments, BrokerBusy, BrokerUnavailable, DibsError, MessageTooLarge, UsageError
 from dibs.execution.earlier_steps import StepHost, check_ledger, read_earlier
 from dibs.functions.step_signature import StepSignature
-from dibs.model.checkpoints import read_steps
+from dibs.model.checkpoints import may_have_steps, read_steps
 from dibs.model.codec import one_line
 from dibs.model.journal import RESULT, Output
 from dibs.model.journal_writer import FinishedStep
 from dibs.model.message import now_ms
-from dibs.model.steps import CallId, may_have_steps
+from dibs.model.steps import CallId
 from dibs.outcome import RESULT_BYTES, JobCancelled, JobInterrupted, JobTimeout
 from dibs.process.threads import in_thread
 from dibs.text import notices

@@ -63,7 +63,7 @@ def _compare(data: bytes, given: Encrypted, hint: Any) -> tuple[str, str | None]
     """Return why a value does not fit, and how it changes. The caller's frame must not have the plain text."""
     received, misfit = restore(data, hint)
     if misfit or given._hint == hint:
-        return misfit, given._changes
+        return misfit, given._changes or None
     own = restore(data, given._hint)[0]
     if given._changes:  # a more exact annotation may prevent them
         if own == received:

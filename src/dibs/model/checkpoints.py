@@ -6,14 +6,14 @@ All are headers of the job, so retries, dead letters, moves and older versions c
 from __future__ import annotations
 
 import zlib
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 import msgspec
 from msgspec.structs import replace
 
-from dibs.model.headers import CHECKPOINT, SNOOZE_REASON, SNOOZES, STEPS
-from dibs.model.message import Message, new_id
+from dibs.model.headers import CHECKPOINT, JOURNAL, SNOOZE_REASON, SNOOZES, STEPS
+from dibs.model.message import Message, new_id, without_headers
 
 #: The most bytes of JSON in all checkpoints of a job.
 CHECKPOINT_BYTES = 32 * 1024
@@ -130,8 +130,44 @@ def with_checkpoint(message: Message, header: str) -> Message:
 def start_over(message: Message) -> Message:
     """Return a job without saved values. The new epoch voids those that a broker keeps outside the message."""
     if STEPS in message.headers:
-        message = SavedSteps(epoch=new_id()).put(message)
+        message = discard_steps(message)
     return Saved(epoch=new_id()).put(message)
+
+
+def may_have_steps(message: Message) -> bool:
+    """Tell whether an earlier run may have saved a step. On RabbitMQ, a run that has died leaves only `returns`."""
+    headers = message.headers
+    return message.task is not None and (STEPS in headers or JOURNAL in headers or message.returns > 0)
+
+
+def mark_uncounted(message: Message) -> Message:
+    """Return a job that RabbitMQ has delivered again, with a mark that outlasts its retries and replays."""
+    if message.task is None or CHECKPOINT in message.headers:
+        return message
+    header = read_steps(message.headers)
+    since = header.uncounted_since or max(message.enqueued or 1, message.due or 1)
+    return replace(header, uncounted_since=since).put(message)
+
+
+def without_mark(message: Message) -> Message:
+    """Return a job as others must see it: without a header that has nothing but the mark of `mark_uncounted`."""
+    if STEPS in message.headers and replace(read_steps(message.headers), uncounted_since=0) == SavedSteps():
+        return without_headers(message, STEPS)
+    return message
+
+
+def discard_steps(message: Message) -> Message:
+    """Return a job for which no saved step counts."""
+    return SavedSteps(epoch=new_id()).put(message)
+
+
+def forget_steps(message: Message, names: Collection[str]) -> Message:
+    """Return a job for which the saved results of these steps do not count."""
+    if not (names and may_have_steps(message)):
+        return message
+    header = read_steps(message.headers)
+    forgotten = header.forgotten | {name: header.forgotten.get(name, 0) + 1 for name in names}
+    return replace(header, forgotten=forgotten).put(message)
 
 
 def count_crash(message: Message) -> tuple[Message, int]:

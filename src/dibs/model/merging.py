@@ -7,7 +7,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.model.checkpoints import SNOOZED_AFTER, Saved, is_in_backoff, read_progress, read_saved, start_over
+from dibs.model.checkpoints import (
+    SNOOZED_AFTER,
+    Saved,
+    discard_steps,
+    is_in_backoff,
+    may_have_steps,
+    read_progress,
+    read_saved,
+    start_over,
+)
 from dibs.model.headers import (
     CHECKPOINT,
     JOURNAL,
@@ -24,7 +33,6 @@ from dibs.model.headers import (
 )
 from dibs.model.keys import KEYS, LONGEST, Keys, read_keys, with_keys
 from dibs.model.message import Message, now_ms, without_headers
-from dibs.model.steps import discard_steps, may_have_steps
 from dibs.text import notices
 
 #: The beginnings of the headers that differ from call to call by design: those of dibs, and those of tracing.

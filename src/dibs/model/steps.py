@@ -1,4 +1,4 @@
-"""Finds a job's saved steps in its journal, and changes which of them count. No I/O.
+"""Finds a job's saved steps in its journal. No I/O.
 
 The journal only grows, so a step is discarded in the job's header: see `SavedSteps`. The header also proves that a
 journal is whole. Each step has the next place in its epoch, and a ledger loses its oldest entries first.
@@ -6,15 +6,11 @@ journal is whole. Each step has the next place in its epoch, and a ledger loses 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
-from dibs.model.checkpoints import SavedSteps, read_steps
-from dibs.model.headers import CHECKPOINT, JOURNAL, STEPS
+from dibs.model.checkpoints import SavedSteps
 from dibs.model.journal import Entry, Kept, Opened, Output, Sequencer, Stepped, Written, decode
-from dibs.model.message import Message, new_id
 from dibs.model.stream_view import StreamView
 
 #: A step's name, the digest of its arguments, and the number of equal calls before it.
@@ -80,32 +76,3 @@ def find_streams(entries: Iterable[bytes], job_id: str, own_run: int) -> dict[st
                 views[entry.stream] = StreamView(job_id, entry.stream)
             views[entry.stream].apply(entry)
     return {} if sequencer.has_gap else {stream: view.last_run() for stream, view in views.items()}
-
-
-def may_have_steps(message: Message) -> bool:
-    """Tell whether an earlier run may have saved a step. On RabbitMQ, a run that has died leaves only `returns`."""
-    headers = message.headers
-    return message.task is not None and (STEPS in headers or JOURNAL in headers or message.returns > 0)
-
-
-def mark_uncounted(message: Message) -> Message:
-    """Return a job that RabbitMQ has delivered again, with a mark that outlasts its retries and replays."""
-    if message.task is None or CHECKPOINT in message.headers:
-        return message
-    header = read_steps(message.headers)
-    since = header.uncounted_since or max(message.enqueued or 1, message.due or 1)
-    return replace(header, uncounted_since=since).put(message)
-
-
-def discard_steps(message: Message) -> Message:
-    """Return a job for which no saved step counts."""
-    return SavedSteps(epoch=new_id()).put(message)
-
-
-def forget_steps(message: Message, names: Collection[str]) -> Message:
-    """Return a job for which the saved results of these steps do not count."""
-    if not (names and may_have_steps(message)):
-        return message
-    header = read_steps(message.headers)
-    forgotten = header.forgotten | {name: header.forgotten.get(name, 0) + 1 for name in names}
-    return replace(header, forgotten=forgotten).put(message)

@@ -74,7 +74,9 @@ def test_a_job_whose_entries_are_rejected_does_not_end_before_they_are_stored(ap
     assert read(handle) == ["a"]
 
 
-def test_the_steps_of_all_jobs_take_one_statement_and_a_header_commits_with_its_first(writers, postgres_world):
+def test_the_steps_of_all_jobs_take_one_statement_and_a_header_commits_with_its_first(
+    writers, postgres_world, monkeypatch
+):
     consumer, costs = writers[0].consumer, []
     connection, shared = consumer._thread._session.connection, consumer._thread._consumer
     steppers, note = [StepWriter(consumer, writer.delivery) for writer in writers], shared.note
@@ -84,7 +86,7 @@ def test_the_steps_of_all_jobs_take_one_statement_and_a_header_commits_with_its_
         note(notes)
         costs.append((connection.round_trips - before[0], connection.statements - before[1]))
 
-    shared.note = count
+    monkeypatch.setattr(shared, "note", count)
     for name in "ab":
         consumer.note([each.note_step(name) for each in steppers])
 

@@ -5,14 +5,14 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Dibs, Message, Released, ResultNotKept, RetryIn, Snooze, step
+from dibs import Dead, Dibs, Message, ResultNotKept, RetryIn, Snooze, step
 from dibs.brokers.rabbitmq.ledger.entries import Appended
 from dibs.brokers.rabbitmq.ledger.index import journals
 from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
 from dibs.execution import earlier_steps
 from dibs.execution.earlier_steps import StepHost, read_earlier
-from dibs.model.checkpoints import SavedSteps, read_steps
+from dibs.model.checkpoints import SavedSteps, count_crash, mark_uncounted, read_steps
 from dibs.model.journal_writer import FinishedStep, JournalWriter
 from dibs.model.steps import list_steps
 from dibs.tools.move.mover import Mover
@@ -20,7 +20,7 @@ from tests.support.indexes import tell
 from tests.support.proxy import Proxy
 from tests.support.rabbitmq.entries import NOW, enqueue_entry
 from tests.support.steps import CALLS, StepWriter, again, paid
-from tests.support.waiting import job, receive, until
+from tests.support.waiting import TIMEOUT, job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
 MESSAGE = job("a", id="j", task="task", enqueued=NOW)
@@ -112,7 +112,7 @@ def test_a_ledger_that_lags_is_read_again_and_never_taken_for_empty(app, monkeyp
     assert (type(app.drain()[-1]).__name__, CALLS) == (kind, ["a"])
 
 
-def test_a_step_waits_for_the_confirm_and_the_mark_of_a_death_outlasts_a_retry(app, rabbit_node):
+def test_a_step_waits_for_the_confirm_and_the_mark_of_a_death_outlasts_a_retry_and_a_replay(app, rabbit_node):
     app.broker.send([MESSAGE])
     with Proxy(rabbit_node.port) as proxy, closing(Dibs(proxy.url(), namespace=app.namespace)) as far:  # noqa: SIM117
         with closing(far.broker.consume(["a"], limit=1)) as consumer:
@@ -130,10 +130,28 @@ def test_a_step_waits_for_the_confirm_and_the_mark_of_a_death_outlasts_a_retry(a
                 (delivery,) = receive(successor, 1)
                 successor.settle([(delivery, RetryIn(0.0, delivery.message.after_failure("before any step")))])
                 (delivery,) = receive(successor, 1)
-                successor.settle([(delivery, Released())])
+                successor.settle([(delivery, Dead("failed", "Again."))])
+                until(lambda: app.broker.dead("a", limit=1))
+                assert app.broker.dead("a", limit=1)[0].message.headers == {}
+                app.broker.replay("a")
+                (delivery,) = receive(successor, 1)
 
     assert read_steps(delivery.message.headers).uncounted_since == NOW
     assert len(list_steps(app.broker.ledger.journal_of(delivery.message)[0])) == 1
+
+
+def test_a_suspect_that_has_advanced_is_published_with_its_count_before_it_runs_on(app):
+    sent = app.task(name="task", retries=0)(lambda: [paid("a"), paid("b")]).enqueue()
+    with closing(app.broker.consume(["default"], limit=1)) as consumer:
+        (delivery,) = receive(consumer, 1)
+        writer = StepWriter(consumer, delivery)
+        writer.save("earlier")
+        writer.settle(RetryIn(0.0, mark_uncounted(delivery.message.after_crash("Its worker died."))))
+
+    requeue, done = app.drain()
+
+    assert (count_crash(requeue.message)[1], read_steps(requeue.message.headers).count) == (1, 1)
+    assert (sent.result(TIMEOUT), type(done).__name__) == (["a1", "b2"], "Done")
 
 
 @step(name="silent")

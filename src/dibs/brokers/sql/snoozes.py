@@ -8,9 +8,9 @@ from itertools import starmap
 
 from dibs.brokers.sql import rows
 from dibs.brokers.tables.connection import Connection
+from dibs.model.checkpoints import forget_steps
 from dibs.model.headers import JOURNAL, SNOOZES
 from dibs.model.merging import mark_replay
-from dibs.model.steps import forget_steps
 
 # Served by the index of the ids.
 SNOOZED = f"""

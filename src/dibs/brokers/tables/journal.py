@@ -18,7 +18,6 @@ from dibs.ledger.job_info import StepInfo
 from dibs.ledger.journal_pages import PAGE_BYTES, JournalPage, PageRequest
 from dibs.model.headers import JOURNAL
 from dibs.model.journal import STEP_TAG, with_offsets
-from dibs.model.steps import list_steps
 
 #: The entries of a job without the header are those of an earlier job with its id, which an older version deleted.
 HAS_HEADER = f"""coalesce(headers, '') LIKE '%"{JOURNAL}":%'"""
@@ -98,6 +97,8 @@ def read_pages(
 
 def read_steps(connection: Connection, ids: Collection[str]) -> dict[str, list[StepInfo]]:
     """Return `JobInfo.steps` for those of the jobs that have a journal."""
+    from dibs.model.steps import list_steps  # noqa: PLC0415 -- an enqueue does not need it
+
     rows = connection.execute(STEPS, (json.dumps(list(ids)), b"\0", bytes([STEP_TAG]))).fetchall()
     return {
         job_id: [

@@ -36,20 +36,18 @@ class NotEncrypted(TypeError):
 class Encrypted:
     """The base of `Secret`, which the codec cannot import."""
 
-    __slots__ = ("_changes", "_hint", "_is_restored", "_token")
+    __slots__ = ("_changes", "_hint", "_token")
 
     #: The type to which the decrypted JSON is restored.
     _hint: Any
-    #: How that changes the value from which the secret was made. It shows no data.
+    #: How that changes the value from which the secret was made. It shows no data. "" if it was restored instead.
     _changes: str | None
     _token: str
-    #: Only set if it was restored from a token.
-    _is_restored: bool
 
     @classmethod
     def _of(cls, token: str, hint: Any) -> Self:
         secret = object.__new__(cls)
-        secret._token, secret._hint, secret._changes, secret._is_restored = token, hint, None, True
+        secret._token, secret._hint, secret._changes = token, hint, ""
         return secret
 
 
@@ -61,7 +59,7 @@ def is_secret(hint: Any) -> bool:
 
 def is_new_secret(value: object) -> bool:
     """Tell whether a value is a secret that was not restored from a token."""
-    return isinstance(value, Encrypted) and not hasattr(value, "_is_restored")
+    return isinstance(value, Encrypted) and value._changes != ""  # noqa: SLF001 -- of this module
 
 
 def write_secret(secret: Encrypted) -> dict[str, str]:

@@ -8,7 +8,7 @@ from contextlib import closing
 from dibs.brokers.contract import Broker
 from dibs.errors import BadOption
 from dibs.model.selection import Selection
-from dibs.model.steps import list_steps, may_have_steps
+from dibs.model.steps import list_steps
 
 #: The most steps that an error names.
 _NAMED = 20
@@ -28,8 +28,7 @@ def find_saved(broker: Broker, queue: str, selection: Selection, wanted: frozens
     with closing(broker.each_dead(queue, selection)) as letters:
         for letter in letters:
             saved = saved or set()
-            if may_have_steps(letter.message):
-                saved.update(step.name for step in list_steps(broker.ledger.journal_of(letter.message)[0]))
+            saved.update(step.name for step in list_steps(broker.ledger.journal_of(letter.message)[0]))
             if wanted <= saved:
                 break
     return saved

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from dibs.brokers.contract import Broker
 from dibs.brokers.move_contract import BATCH_BYTES, MoveItem
 from dibs.errors import LedgerUnavailable
+from dibs.model.checkpoints import may_have_steps, without_mark
 from dibs.model.journal import has_journal, read_size, with_journal
-from dibs.model.steps import may_have_steps
 
 
 def with_journals(origin: Broker, pieces: Sequence[MoveItem]) -> Iterator[list[MoveItem]]:
@@ -31,7 +31,11 @@ def with_journals(origin: Broker, pieces: Sequence[MoveItem]) -> Iterator[list[M
     batch: list[MoveItem] = []
     size_bytes = 0
     for piece in pieces:
-        batch.append(_with_journal(origin, piece) if sizes.get(piece.id) else piece)
+        batch.append(
+            _with_journal(origin, piece)
+            if sizes.get(piece.id)
+            else replace(piece, message=without_mark(piece.message))
+        )
         size_bytes += sizes.get(piece.id, 0)
         if size_bytes >= BATCH_BYTES:
             yield batch

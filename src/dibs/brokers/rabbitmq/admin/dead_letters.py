@@ -15,9 +15,9 @@ from dibs.brokers.rabbitmq.queues import wire
 from dibs.brokers.rabbitmq.queues.flow_batch import drop_batch, replay_batch
 from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import Names
+from dibs.model.checkpoints import forget_steps
 from dibs.model.message import Message, now_ms
 from dibs.model.selection import Selection
-from dibs.model.steps import forget_steps
 from dibs.outcome import DeadLetter
 
 

@@ -17,6 +17,7 @@ import msgspec
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.queues import fast_path
 from dibs.brokers.rabbitmq.queues.fast_path import TypicalProperties
+from dibs.model.checkpoints import without_mark
 from dibs.model.merging import mark_replay
 from dibs.model.message import DEFAULT_PRIORITY, Message, new_id
 from dibs.model.sizes import HEADER_BYTES
@@ -126,7 +127,7 @@ class Received(msgspec.Struct, frozen=True):
     def letter(self) -> DeadLetter:
         """The message as a dead letter."""
         return DeadLetter(
-            message=self.message,
+            message=without_mark(self.message),
             reason=self.marks.reason or "",
             error=self.message.error or "",
             died=self.marks.died,

@@ -32,9 +32,9 @@ from dibs.brokers.rabbitmq.queues.consumer.outcomes import OutcomeBatcher
 from dibs.brokers.rabbitmq.queues.consumer.queue_order import PICKUP_TIMEOUT
 from dibs.brokers.rabbitmq.queues.consumer.retry_publisher import Republisher
 from dibs.errors import DibsError
+from dibs.model.checkpoints import mark_uncounted
 from dibs.model.keys import Declared, Terms, running_of
 from dibs.model.message import Delivery, now_ms
-from dibs.model.steps import mark_uncounted
 
 _log = logging.getLogger("dibs.rabbitmq")
 

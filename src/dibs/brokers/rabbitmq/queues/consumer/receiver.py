@@ -41,9 +41,9 @@ from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.brokers.rabbitmq.queues.topology import DELAY_STEP, Topology, counts_requeues
 from dibs.errors import AccessRefused, BrokerUnavailable, DibsError
 from dibs.ledger.snapshot import WorkerInfo
+from dibs.model.checkpoints import mark_uncounted
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, Message, now_ms
-from dibs.model.steps import mark_uncounted
 from dibs.model.url import Address
 from dibs.outcome import RetryIn
 

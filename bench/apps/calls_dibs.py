@@ -1,0 +1,65 @@
+"""Empty steps on dibs. As a program, it enqueues the jobs and waits for them."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Callable
+
+from bench.apps.calls import measure
+from dibs import Dibs, Snooze, current_job, step
+
+app = Dibs(os.environ["BENCH_URL"])
+
+
+@step(name="empty")
+def empty(number: int) -> None: ...
+
+
+@step(name="aempty")
+async def aempty(number: int) -> None: ...
+
+
+@app.task(name="call")
+def call(steps: int, begin: float) -> float:
+    """Call the steps from this time on."""
+    time.sleep(max(0.0, begin - time.monotonic()))
+    for number in range(steps):
+        empty(number)
+    return time.monotonic()
+
+
+@app.task(name="acall")
+async def acall(steps: int, begin: float) -> float:
+    """Do as `call`."""
+    await asyncio.sleep(begin - time.monotonic())
+    for number in range(steps):
+        await aempty(number)
+    return time.monotonic()
+
+
+@app.task(name="resume")
+def resume(steps: int) -> float:
+    """Save the steps, and return the seconds that a second run takes to pass them."""
+    began = time.monotonic()
+    seconds = call(steps, 0.0) - began
+    if not current_job().snoozes:
+        raise Snooze(0)
+    return seconds
+
+
+def start(jobs: int, steps: int, begin: float, is_async: bool) -> Callable[[], list[float]]:
+    """Enqueue the jobs."""
+    task = acall if is_async else call
+    handles = [task.enqueue(steps, begin) for _ in range(jobs)]
+    return lambda: [handle.result() for handle in handles]
+
+
+if __name__ == "__main__":
+    if sys.argv[3] == "resume":
+        resume.enqueue(20).result()
+        print("begun", resume.enqueue(int(sys.argv[2])).result(), sep="\n", flush=True)
+    else:
+        measure(start)
