@@ -2,7 +2,8 @@
 
 from msgspec.structs import replace
 
-from dibs.model.checkpoints import SavedSteps, count_crash, excuse, read_steps, start_over
+from dibs.model.checkpoints import SavedSteps, count_crash, excuse, has_run_before, read_steps, start_over
+from dibs.model.journal_writer import FinishedStep, JournalWriter
 from dibs.model.keys import Keys, with_keys
 from dibs.model.merging import must_continue, refresh
 from tests.support.waiting import job
@@ -21,6 +22,15 @@ def test_only_a_new_step_excuses_the_deaths_of_workers_or_ends_a_series_of_crash
     assert (excuse(JOB, 50), excuse(with_count(excused, 1), 50)) == (None, None)
     assert read_steps(excuse(with_count(excused, 2), 50).headers).excuses == 2
     assert [count_crash(with_count(crashed, count))[1] for count in (1, 2)] == [2, 1]
+
+
+def test_the_time_before_a_handover_does_not_count_as_waiting():
+    writer = JournalWriter(JOB, {})
+    writer.resume((), SavedSteps())
+    for ended in (20, 40):
+        writer.take(FinishedStep(("step", b"", ended), 10, ended, b"null", {}))
+
+    assert [has_run_before(writer.mark(JOB).headers, started) for started in (5, 30)] == [False, True]
 
 
 def test_a_job_that_gets_a_checkpoint_has_no_steps_and_an_invalid_header_counts_as_none():

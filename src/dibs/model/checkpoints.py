@@ -119,7 +119,7 @@ def count_saves(headers: Mapping[str, Any]) -> int:
 
 def has_run_before(headers: Mapping[str, Any], started: int) -> bool:
     """Return whether a job has snoozed or saved before the run that began at `started`."""
-    return SNOOZES in headers or (CHECKPOINT in headers and 0 < read_saved(headers).first_save < started)
+    return SNOOZES in headers or ((saved := read_progress(headers)) is not None and 0 < saved.first_save < started)
 
 
 def with_checkpoint(message: Message, header: str) -> Message:

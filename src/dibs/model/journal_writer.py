@@ -182,7 +182,8 @@ class JournalWriter:
 
     def _add(self, step: FinishedStep) -> list[bytes]:
         assert self.steps is not None  # a step is called only after `resume`
-        self.steps = header = replace(self.steps, count=self.steps.count + 1, is_in_doubt=False)
+        first = self.steps.first_save or step.ended
+        self.steps = header = replace(self.steps, count=self.steps.count + 1, first_save=first, is_in_doubt=False)
         self.has_step = True
         entries = [
             encode(Output(self._run, self._count(), stream, part))
