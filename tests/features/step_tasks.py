@@ -8,7 +8,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from dibs import Dibs, Limit, UsageError, step
+from dibs import Dibs, Limit, UsageError, current_job, step
+from dibs.model.steps import list_steps
 from tests.features.stream_tasks import LOG, is_told
 from tests.support.evidence import events, record
 from tests.support.streams import WORDS
@@ -88,6 +89,11 @@ def make_app(url, namespace, *, has_loop=True):
     app.task(name="brittle", on_crash="bury")(plain)
     app.task(name="private", private=True)(keep_quiet)
     app.task(name="hasty", timeout=0.5)(plain)
+
+    @app.task(name="checking")
+    def count_stored(key):
+        return [call(key, "a") and len(list_steps(app.broker.ledger.journal(current_job().id))) for _ in range(30)]
+
     return app
 
 

@@ -109,6 +109,14 @@ def test_a_time_limit_and_a_cancel_interrupt_a_step_and_a_forked_child_has_none(
     assert (len(cancelled.info().steps), stage.enqueue("forking").result(TIMEOUT)) == (1, 0)
 
 
+def test_a_step_is_stored_when_it_returns(stage):
+    job = stage.enqueue("checking")
+    job.info()
+    stage.start_worker()
+
+    assert job.result(TIMEOUT) == list(range(1, 31))
+
+
 def test_only_rabbitmq_refuses_the_step_of_a_private_job(stage, shared_world):
     job = stage.enqueue("private")
     stage.start_worker()
