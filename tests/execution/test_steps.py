@@ -418,6 +418,39 @@ def test_8_defaults_and_keywords_do_not_change_a_call_but_classes_do(app):
     assert run(app, task).result(0) == ["Refund2", "Charge1", "dict3"]
 
 
+def test_8_private_attributes_and_infinities_tell_calls_apart(app):
+    class Tenant(pydantic.BaseModel):
+        _name: str = ""
+
+    @step
+    def ask(value: object) -> str:
+        return paid("answer")
+
+    values = [Tenant(), Tenant(), None, float("inf"), -float("inf")]
+    values[1]._name = "other"
+
+    def task():
+        return [ask(value) for value in (values if current_job().snoozes else values[::-1])], again()
+
+    assert run(app, task).result(0)[0] == [f"answer{number}" for number in (5, 4, 3, 2, 1)]
+
+
+def test_a_step_that_changes_its_argument_is_refused_and_a_copy_is_no_change(app):
+    @step
+    def ask(messages: list[str]) -> list[str]:
+        messages.append(paid("a"))
+        return messages
+
+    @step
+    def ask_copy(messages: list[str]) -> list[str]:
+        return [*messages, paid("b")]
+
+    job = run(app, lambda: caught(ask, []), retries=3)
+
+    assert (job.status(), "has changed during the call" in job.info().error) == ("dead", True)
+    assert run(app, lambda: again(ask_copy(ask_copy([])).copy)).result(0) == ["b2", "b3"]
+
+
 class Client:
     def ask(self, question: str) -> str: ...
 
@@ -577,7 +610,7 @@ def test_a_changing_argument_gets_a_warning_and_ends_a_test_with_interrupts(app,
         run(app, lambda: [paid("same"), again()])
         assert not caplog.text
         job = run(app, lambda: [paid("same"), paid(str(next(clock))), again()])
-    assert "leave it out of by= steps=paid job=" in job.info().log[0]
+    assert "the winner of a race from a step steps=paid job=" in job.info().log[0]
 
     sandbox.interrupts = True
     assert run(app, lambda: len([paid("many") for _ in range(120)])).result(0) == 120

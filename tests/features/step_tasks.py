@@ -8,9 +8,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from dibs import Dibs, Limit, UsageError, current_job, step
+from dibs import Dibs, Limit, Snooze, UsageError, current_job, step
 from dibs.model.steps import list_steps
-from tests.features.stream_tasks import LOG, is_told
+from tests.features.stream_tasks import LOG, begin, is_told
 from tests.support.evidence import events, record
 from tests.support.streams import WORDS
 
@@ -43,6 +43,13 @@ async def awaiting(key, letters):
 
 
 async def blocking(key, letters):
+    return plain(key, letters)
+
+
+def shy(key, letters):
+    """End the second run before its first step."""
+    if begin(key) == 2:
+        raise Snooze(0)
     return plain(key, letters)
 
 
@@ -84,7 +91,7 @@ def make_app(url, namespace, *, has_loop=True):
     app = Dibs(url, namespace=namespace, defaults={"retries": 0})
     for function in (plain, own_loop, threaded, crashing, forking, *((awaiting, blocking) if has_loop else ())):
         app.task(name=function.__name__)(function)
-    app.task(name="limited", limit=Limit("many", running=10))(plain)
+    app.task(name="limited", limit=Limit("many", running=10))(shy)
     app.task(name="unique", unique=True)(plain)
     app.task(name="brittle", on_crash="bury")(plain)
     app.task(name="private", private=True)(keep_quiet)

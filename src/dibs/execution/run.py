@@ -66,8 +66,8 @@ _NOT_KEPT = "result is not kept: %s job=%s task=%s"
 _CHANGED = "result will arrive changed: %s job=%s task=%s"
 _GAVE_UP = "the outcome of a run is dropped, because it has read %s as True job=%s task=%s"
 _UNUSED = (
-    "a job is done with saved steps that its last run did not use; if an argument changes between runs, as a time "
-    "does, leave it out of by= steps=%s job=%s task=%s"
+    "a job is done with saved steps that its last run did not use, so an argument or a decision has changed "
+    "between its runs; get times, random values and the winner of a race from a step steps=%s job=%s task=%s"
 )
 _UNSTARTED = (
     "never ran: a decorator returned without starting the function's body. The decorator must call a plain function, "

@@ -103,6 +103,7 @@ class RunSteps:
             with ExitStack() as stack:
                 output = self._start(call, stack)
                 result, finished = self._finish(step, call, output, step.function(*args, **kwargs))
+                self._check_arguments(step, call, args, kwargs)
                 stored = threading.Lock()  # an `Event` cannot be set by a signal handler
                 stored.acquire()
                 waiting = self._watch.save_step(finished, stored.release)
@@ -149,6 +150,7 @@ class RunSteps:
             with ExitStack() as stack:
                 output = self._start(call, stack)
                 result, finished = self._finish(step, call, output, await step.function(*args, **kwargs))
+                self._check_arguments(step, call, args, kwargs)
                 waiting = self._watch.save_step(finished, on_stored)
             with closing(waiting):
                 for delay in waiting:
@@ -320,6 +322,19 @@ class RunSteps:
             self._refuse(error)
         self._finished.add(call)
         return restored, finished
+
+    def _check_arguments(
+        self, step: StepSignature, call: CallId, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> None:
+        __tracebackhide__ = True
+        if step.has_changed(call[1], args, kwargs):
+            self._refuse(
+                UsageError(
+                    f"An argument of step {step.name} has changed during the call, as by append(). A later run would "
+                    "skip that change. Let the step change a copy, and return that. If other code has changed it, "
+                    "pass a copy."
+                )
+            )
 
     def _fail(self, call: CallId, error: BaseException) -> None:
         """If the task catches the error, its next run may not meet it, and would take another path."""

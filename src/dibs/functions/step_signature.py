@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import inspect
+import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -15,7 +16,7 @@ from dibs.functions.decorators import read_parameters
 from dibs.functions.items import ItemType
 from dibs.functions.module import MAIN, name_program
 from dibs.functions.normalizer import Normalizer
-from dibs.model.codec import HasPlaceholder, one_line
+from dibs.model.codec import SCALARS, HasPlaceholder, one_line
 from dibs.model.serialization.encrypted import is_new_secret
 
 #: The most characters of a step's name.
@@ -61,11 +62,21 @@ class StepSignature:
                 digest.update(msgspec.json.encode([name, _Identity().convert(bound.arguments[name])]))
             except (BadArguments, HasPlaceholder, _Unstable, RecursionError, UnicodeError) as error:
                 others = tuple(each for each in self._signature.parameters if each in self._by and each != name)
+                advice = f" If the others decide the result, write @step(by={others!r})." if others else ""
                 raise BadArguments(
-                    f"Parameter {name!r} of step {self.name} cannot identify a call: {one_line(error)}. If the "
-                    f"others decide the result, write @step(by={others!r}). Otherwise pass an id."
+                    f"Parameter {name!r} of step {self.name} cannot identify a call: {one_line(error)}. Add a "
+                    f"parameter for its id, and name that in by= instead.{advice}"
                 ) from None
         return digest.digest()[:16]
+
+    def has_changed(self, digest: bytes, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bool:
+        """Tell whether the identifying arguments of a call no longer have this digest."""
+        if SCALARS.issuperset(map(type, (*args, *kwargs.values()))):
+            return False
+        try:
+            return self.identify(args, kwargs) != digest
+        except BadArguments:
+            return True
 
     def results(self, *, is_private: bool) -> ItemType:
         """Return the type of the results, or raise `BadTask`. Its annotation may name a class of a later line."""
@@ -91,11 +102,15 @@ class _Unstable(UsageError):
 
 
 class _Identity(Normalizer):
-    """Also tells `Charge(5)` from `Refund(5)`."""
+    """Also tells `Charge(5)` from `Refund(5)`, and models by their private attributes."""
 
     def _convert(self, value: Any) -> Any:
         if is_new_secret(value):
             raise _Unstable("a new Secret has another token in each run")
+        if isinstance(value, float) and not math.isfinite(value):  # JSON has only null for them
+            return {"float": repr(value)}
+        if type(value) not in SCALARS and (private := getattr(value, "__pydantic_private__", None)):
+            return [super()._convert(value), super()._convert(private)]
         return super()._convert(value)
 
     def _read_fields(self, value: Any) -> dict[str, Any] | None:

@@ -81,8 +81,9 @@ def test_a_run_gets_all_saved_steps_or_an_error(tmp_path, case):
     assert expected in found if len(expected) > 10 else found == expected
 
 
-def test_a_new_job_does_not_get_the_steps_of_an_earlier_one_with_its_id(tmp_path):
-    new = job("a", id="j", task="task", enqueued=NOW + 5000)
+@pytest.mark.parametrize("later", [5000, -5000])
+def test_a_job_does_not_get_the_steps_of_another_one_with_its_id(tmp_path, later):
+    new = job("a", id="j", task="task", enqueued=NOW + later)
 
     assert read_index(tmp_path / "index", FIRST, is_trimmed=False, header=UNCOUNTED, message=new) == ""
 

@@ -85,7 +85,9 @@ def apply(connection: sqlite3.Connection, decoded: Sequence[Entry]) -> None:
 def read(connection: sqlite3.Connection, message: Message) -> tuple[list[bytes], int]:
     """Do as `Ledger.journal_of`."""
     known = connection.execute(_ENQUEUED, (message.id,)).fetchone()
-    is_own = known is not None and not is_earlier(known[0], message.enqueued)
+    is_own = known is not None and not (
+        is_earlier(known[0], message.enqueued) or is_earlier(message.enqueued, known[0])
+    )
     entries = [data for (data,) in connection.execute(_ENTRIES, (message.id,))] if is_own else []
     if not connection.execute(_IS_TRIMMED).fetchone()[0]:
         return entries, 0
