@@ -1,4 +1,4 @@
-"""Empty steps on dibs. As a program, it enqueues the jobs and waits for them."""
+"""Empty steps on dibs. As a program, it enqueues the jobs."""
 
 from __future__ import annotations
 
@@ -6,9 +6,8 @@ import asyncio
 import os
 import sys
 import time
-from collections.abc import Callable
 
-from bench.apps.calls import measure
+from bench.apps.calls import measure, note_end
 from dibs import Dibs, Snooze, current_job, step
 
 app = Dibs(os.environ["BENCH_URL"])
@@ -23,38 +22,37 @@ async def aempty(number: int) -> None: ...
 
 
 @app.task(name="call")
-def call(steps: int, begin: float) -> float:
+def call(steps: int, begin: float) -> None:
     """Call the steps from this time on."""
     time.sleep(max(0.0, begin - time.monotonic()))
     for number in range(steps):
         empty(number)
-    return time.monotonic()
+    note_end()
 
 
 @app.task(name="acall")
-async def acall(steps: int, begin: float) -> float:
+async def acall(steps: int, begin: float) -> None:
     """Do as `call`."""
     await asyncio.sleep(begin - time.monotonic())
     for number in range(steps):
         await aempty(number)
-    return time.monotonic()
+    note_end()
 
 
 @app.task(name="resume")
 def resume(steps: int) -> float:
     """Save the steps, and return the seconds that a second run takes to pass them."""
     began = time.monotonic()
-    seconds = call(steps, 0.0) - began
+    call(steps, 0.0)
     if not current_job().snoozes:
         raise Snooze(0)
-    return seconds
+    return time.monotonic() - began
 
 
-def start(jobs: int, steps: int, begin: float, is_async: bool) -> Callable[[], list[float]]:
+def start(jobs: int, steps: int, begin: float, is_async: bool) -> None:
     """Enqueue the jobs."""
     task = acall if is_async else call
-    handles = [task.enqueue(steps, begin) for _ in range(jobs)]
-    return lambda: [handle.result() for handle in handles]
+    app.enqueue_many(task.prepare(steps, begin) for _ in range(jobs))
 
 
 if __name__ == "__main__":

@@ -58,7 +58,7 @@ _PATIENCE = 300
 
 
 def measure(contender: Contender, case: Case, servers: Servers, folder: Path) -> dict[str, float]:
-    """Return the figures from just before the first step until the caller has all results."""
+    """Return the figures from just before the first step until just after the last one."""
     python = str(venvs.interpreter(contender.requirements, Path(".bench", "venvs").absolute()))
     store, server, own = contender.store, servers.get(contender.store), tempfile.mkdtemp(dir=folder)
     place = server.fresh(Path(own))
