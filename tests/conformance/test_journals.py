@@ -18,7 +18,7 @@ from dibs.model.selection import EVERY
 from dibs.tools.move.mover import Mover
 from tests.conformance.asking import a_run, life
 from tests.conformance.saving import resumable, values
-from tests.support.streams import Follower, Writer, read
+from tests.support.streams import Follower, Writer, count_entries, read
 from tests.support.waiting import job, receive, until
 
 SHARED = pytest.mark.parametrize("world", ["sqlite", "postgres", "rabbitmq"], indirect=True)
@@ -185,10 +185,6 @@ def test_the_entries_that_an_older_version_has_left_reach_no_reader_and_are_swep
 
     assert (reader.finish(), reader.chunks) == (["new"], [(0, ["new"])])
     assert read(app.job("gone 3 is kept")) == ["kept"]
-
-
-def count_entries(app):
-    return app.broker.ledger._read(lambda tables: tables.execute("SELECT count(*) FROM dibs_journal").fetchone()[0])
 
 
 @pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)

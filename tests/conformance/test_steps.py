@@ -8,9 +8,8 @@ from dibs import Bury, Dibs, Released, Snooze, current_job, step
 from dibs.model.checkpoints import read_steps
 from dibs.tools.move.mover import Mover
 from tests.conformance.asking import life
-from tests.conformance.test_journals import count_entries
 from tests.support.steps import CALLS, StepWriter, paid
-from tests.support.streams import HOUR, read, run
+from tests.support.streams import HOUR, count_entries, read, run
 from tests.support.waiting import TIMEOUT, job, receive, until
 
 SHARED = pytest.mark.parametrize("world", ["sqlite", "postgres", "rabbitmq"], indirect=True)

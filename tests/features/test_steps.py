@@ -3,49 +3,18 @@
 import signal
 import time
 from collections import Counter
-from contextlib import ExitStack, closing
-from types import SimpleNamespace
 
 import pytest
 
 from dibs import JobFailed
 from tests.features.lost_workers import PORT
-from tests.features.step_tasks import make_app
-from tests.support.evidence import events
+from tests.features.step_workers import stage_fixture  # noqa: F401
 from tests.support.proxy import Proxy
 from tests.support.streams import read
 from tests.support.waiting import TIMEOUT, until
-from tests.support.workers import Worker, is_alive
 
 ON_SERVERS = pytest.mark.parametrize("shared_world", ["postgres", "rabbitmq"], indirect=True)
 ON_SQLITE = pytest.mark.parametrize("shared_world", ["sqlite"], indirect=True)
-
-
-@pytest.fixture
-def stage(shared_world, tmp_path):
-    namespace, log = getattr(shared_world, "namespace", ""), tmp_path / "events"
-
-    def start_worker(url=shared_world.url, *, name="app", slots=8, may_die=False):
-        command = [f"tests.features.step_tasks:{name}", "--url", url, "-p", "1", "-c", str(slots)]
-        env = {"DIBS_TEST_NAMESPACE": namespace, "DIBS_TEST_LOG": str(log)}
-        worker = stack.enter_context(Worker(*command, directory=tmp_path / "logs", env=env))
-        return worker if may_die else worker.wait_ready()
-
-    def calls(kind="call"):
-        return Counter(event.key for event in events(log, kind))
-
-    with ExitStack() as stack:
-        app = stack.enter_context(closing(make_app(shared_world.url, namespace)))
-        yield SimpleNamespace(
-            app=app,
-            enqueue=lambda task, *args: app.tasks[task].enqueue(task, *args),
-            start_worker=start_worker,
-            tell=lambda word: log.with_name(word).touch(),
-            calls=calls,
-            await_call=lambda tasks, letter, count=1: until(
-                lambda: all(calls()[f"{task} {letter}"] >= count for task in tasks)
-            ),
-        )
 
 
 def test_a_kill_repeats_only_the_call_under_way_and_a_stop_repeats_none(stage):
@@ -132,19 +101,6 @@ def test_each_saved_step_counts_as_progress_for_the_limit_on_crashes(stage):
     assert stage.enqueue("crashing", 4, "executor").result(2 * TIMEOUT) == "survived"
     with pytest.raises(JobFailed, match="Crash 3 of 3"):
         stage.enqueue("crashing", 0, "executor").result(2 * TIMEOUT)
-
-
-@pytest.mark.parametrize(("steps", "status"), [(12, "done"), (0, "dead")])
-def test_that_also_holds_for_a_job_that_kills_its_worker(stage, steps, status):
-    job = stage.enqueue("crashing", steps, "worker")
-
-    for _ in range(20):
-        worker = stage.start_worker(name="plain_app", slots=1, may_die=True)
-        until(lambda: not is_alive(worker.pid) or job.status() in {"done", "dead"}, within=2 * TIMEOUT)  # noqa: B023
-        if job.status() in {"done", "dead"}:
-            break
-
-    assert (job.status(), set(stage.calls().values())) == (status, {1})
 
 
 def test_a_merged_call_discards_the_steps_of_a_job_whose_worker_has_died(stage):

@@ -43,6 +43,10 @@ def read(job, stream=WORDS, **options):
     return Follower(job, stream, **options).finish()
 
 
+def count_entries(app):
+    return app.broker.ledger._read(lambda tables: tables.execute("SELECT count(*) FROM dibs_journal").fetchone()[0])
+
+
 class Follower:
     """A reader that applies its chunks, and can go on as a new one."""
 

@@ -27,7 +27,7 @@ class StepReport(msgspec.Struct, frozen=True, kw_only=True):
 
 def check_steps(account: Account, strikes: Sequence[Strike], outages: Sequence[Outage]) -> StepReport:
     """Return the result. A step may return unsaved while its worker is frozen or the broker is down."""
-    pauses = [*(strike for strike in strikes if strike.kind == "freeze"), *outages]
+    pauses: list[Strike | Outage] = [*(strike for strike in strikes if strike.kind == "freeze"), *outages]
     called = reused = 0
     repeated: dict[str, list[int]] = {}
     for job, runs in account.runs.items():
