@@ -11,6 +11,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from dibs.model.checkpoints import SavedSteps
+from dibs.model.headers import STEPS
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Dead, Outcome, Released, RetryIn, Run
@@ -620,3 +622,17 @@ def test_after_a_recall_the_first_jobs_of_a_backlog_go_to_different_executors():
 
     assert stalled.ids == ["long"]
     assert [executor.ids[0] for executor in others] == ["0", "1", "2"]
+
+
+def test_a_suspect_with_steps_goes_back_to_the_broker_which_first_stores_them():
+    slots, (executor,) = make(slots=3, executors=1)
+    counted, marked = SavedSteps(count=1).encode(), SavedSteps(uncounted_since=1).encode()
+    slots.assign([delivery("steps", headers={STEPS: counted}), delivery("redelivered", headers={STEPS: marked})])
+
+    ((requeued, outcome),) = bury(slots, executor)
+
+    assert (requeued.receipt, outcome.message.is_suspect, outcome.message.headers) == (
+        "steps",
+        True,
+        {STEPS: counted},
+    )

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Collection, Sequence
 
 from dibs.brokers.batches import Ended, Group, join, parts_of
+from dibs.model.checkpoints import read_steps
 from dibs.model.message import Delivery
 from dibs.model.start_marks import has_start_mark
 from dibs.outcome import Released
@@ -246,7 +247,8 @@ class Slots:
 
         A job that ran alone has killed it. If several ran, all are suspects, and each then runs alone. A run that
         was asked to end is never blamed. Any other job with a start mark is buried. A suspect with a rate is
-        requeued, because only the broker can grant another start.
+        requeued, because only the broker can grant another start. So is one with steps, whose next run must not
+        begin before they are stored.
         """
         self.executors.remove(executor)
         held = executor.take_all()
@@ -265,7 +267,7 @@ class Slots:
                 ended.append((delivery, judge_cancel(executor, number, delivery)))
             elif len(held) == 1 or has_start_mark(delivery.message):
                 ended.append((delivery, judge_death(delivery, death, executor.run_of(number))))
-            elif rate_interval(delivery):
+            elif rate_interval(delivery) or not read_steps(delivery.message.headers).is_empty():
                 ended.append((delivery, mark_suspect(delivery)))
                 self._keep_free(delivery)
             else:
