@@ -12,6 +12,7 @@ from enum import Enum, auto
 import msgspec
 
 from dibs.brokers.contract import Capabilities
+from dibs.model.checkpoints import without_mark
 from dibs.model.message import Delivery, Message, now_ms
 from dibs.outcome import Dead, DeadLetter, Done, Outcome, Released, RetryIn
 
@@ -97,7 +98,7 @@ class Model:
             return
         assert job.place is Place.WAITING, f"{delivery} is {job.place}"
         assert job.due is None or now_ms() + self._delay_step * 1000 >= job.due, f"{delivery} is early"
-        came, expected = _as_sent(delivery.message), _as_sent(job.message)
+        came, expected = _as_sent(without_mark(delivery.message)), _as_sent(without_mark(job.message))
         assert came == expected, f"{came} came, not {expected}"
         assert not self._capabilities.counts_deaths or delivery.returns == job.returns
         job.place, job.is_returning = Place.RUNNING, False
