@@ -10,13 +10,16 @@ from collections.abc import Iterable
 from typing import Any, Generic, TypeVar, final
 
 from dibs.errors import BadArguments, SecretError
+from dibs.functions.annotation_parts import uses_pydantic
 from dibs.functions.secret_types import restore, type_of
 from dibs.model import codec
 from dibs.model.keyring import KEYRING, parse_keys
 from dibs.model.serialization.encrypted import PATTERN, Encrypted, label_of, read_secret
+from dibs.model.serialization.pydantic_bytes import USE_BASE64, describe_misread
 from dibs.model.serialization.value_paths import find_unwritable, format_path
 
 T_co = TypeVar("T_co", covariant=True)
+_CHANGED_BYTES = f"Secret(...): the value has bytes that its JSON does not restore. {USE_BASE64}."
 
 
 @final
@@ -124,6 +127,8 @@ def _encrypt(value: Any) -> tuple[str, Any, str | None] | Exception:
             "a Secret, and pass its .output."
         )
     except BadArguments as error:  # its text may be from the value's own code, so only a model's field is taken
+        if USE_BASE64 in str(error):
+            return BadArguments(_CHANGED_BYTES)
         path, part = next(find_unwritable(value), ((), value))
         field = re.search(rf"the field {re.escape(type(part).__name__)}(\.[\w.]+)", str(error))
         return BadArguments(
@@ -131,4 +136,7 @@ def _encrypt(value: Any) -> tuple[str, Any, str | None] | Exception:
             f"form{f' that restores its field {field[1][1:]}' if field else ''}. A secret takes the same values as "
             "an argument, so not NaN, pydantic's SecretStr, or a model that its own JSON does not restore."
         )
-    return key.encrypt(data), *type_of(value, data)
+    hint, changes = type_of(value, data)
+    if changes and uses_pydantic(hint) and describe_misread(value, restore(data, hint)[0]):
+        return BadArguments(_CHANGED_BYTES)
+    return key.encrypt(data), hint, changes

@@ -1,7 +1,8 @@
 """Checks the values with pydantic's types that no enqueue has compared: results, and the inputs of a flow's job.
 
 A result is stored even if it changes, because other readers may get it right. If a part becomes another member of
-its union and loses something, the job's note tells the caller. No text shows a value or the key of a dict.
+its union and loses something, the job's note tells the caller. Bytes that pydantic would misread are refused, in
+arguments too, because no reader could notice that. No warning shows a value or the key of a dict.
 """
 
 from __future__ import annotations
@@ -12,10 +13,13 @@ from typing import Any
 import msgspec
 
 from dibs.errors import BadArguments
+from dibs.functions.annotation_parts import parts_of
 from dibs.functions.round_trip import ChangeReporter, is_json_value
 from dibs.functions.secret_arguments import describe_secrets
 from dibs.functions.unions import describe_rival, has_choice
+from dibs.model import codec
 from dibs.model.serialization.encrypted import has_secret
+from dibs.model.serialization.pydantic_bytes import advise_on_invalid, describe_misread, find_bytes
 from dibs.text import notices
 
 #: The start of that note. Callers of other versions read it, so it must not change.
@@ -34,6 +38,23 @@ class ArrivalCheck:
         self.has_choice = has_choice(hint)
         self._has_warned_reader = False
         self._has_warned_of_secret = False
+        #: `write_model` has already checked that these classes read their own JSON.
+        self._models = {part for part in parts_of(hint) if isinstance(part, type) and hasattr(part, "model_fields")}
+
+    def describe_bytes(self, value: Any, *, is_enforced: bool) -> str:
+        """Return the cause and the fix if pydantic would misread the bytes in a value that has JSON, or else ""."""
+        if not any(find_bytes(value, self._models)):
+            return ""
+        data = codec.ENCODER.encode(value)
+        try:
+            restored = self._decoder.decode(data)
+        except Exception as error:  # noqa: BLE001 -- a type's own validation runs here, and may raise anything
+            advice = advise_on_invalid(value, error) if is_enforced else ""
+            return advice and codec.one_line(error) + advice
+        with suppress(Exception):  # this is faster than the search; `==` alone may ignore a field
+            if restored == value and codec.ENCODER.encode(restored) == data:
+                return ""
+        return describe_misread(value, restored)
 
     def compare_result(self, value: Any, data: bytes) -> tuple[str | None, str | None]:
         """Return the worker's warning if the result changes in a new way, and the job's note."""

@@ -25,6 +25,7 @@ from dibs.model.serialization.encrypted import (
     is_secret,
     read_secret,
 )
+from dibs.model.serialization.pydantic_bytes import USE_BASE64, describe_misread
 from dibs.text import notices
 
 #: A whole JSON string that is a token, with or without the id of its key. The string may be in JSON that is a text.
@@ -65,6 +66,8 @@ def _compare(data: bytes, given: Encrypted, hint: Any) -> tuple[str, str | None]
     if misfit or given._hint == hint:
         return misfit, given._changes or None
     own = restore(data, given._hint)[0]
+    if uses_pydantic(hint) and describe_misread(own, received):
+        return f"has bytes that would arrive changed. {USE_BASE64}", None
     if given._changes:  # a more exact annotation may prevent them
         if own == received:
             return "", given._changes

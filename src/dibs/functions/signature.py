@@ -154,6 +154,8 @@ class Signature:
         types = (*map(type, args), *map(type, kwargs.values())) if kwargs else (*map(type, args),)
         if types != (self._sure_types if shape is None else shape.sure_types):
             is_flat = SCALARS.issuperset(types)
+            if not is_flat and self._input_checks:
+                self._check_bytes(args, kwargs)
             if not (is_flat and self._is_untyped):
                 values, named = self._read_at_once(body) or self._read_own(body, args, kwargs)
                 if not is_flat or self._may_change_scalars:
@@ -211,9 +213,19 @@ class Signature:
             if (written := self._to_writable(name, value)) is value:
                 raise
             data = codec.encode(written)
+        else:
+            check = self._result_check if name == "return" else self._input_checks.get(name)
+            if check and (problem := check.describe_bytes(value, is_enforced=self._enforces(name))):
+                raise BadArguments(f"The value can't be written as JSON: {problem}.")
         if name == "return" and SECRET_MODULE in sys.modules:
             self._refuse_plain(name, value)
         return data
+
+    def _check_bytes(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        for name, value in zip(self._names_in(args, kwargs), (*args, *kwargs.values()), strict=True):
+            check = self._input_checks.get(name)
+            if check and (problem := check.describe_bytes(value, is_enforced=self._enforces(name))):
+                raise BadArguments(f"{self._subject(name)} can't be sent: {problem}.")
 
     def _refuse_plain(self, name: str, value: Any) -> None:
         """Raise `BadArguments` if a value that is not decoded is plain where its annotation has a `Secret`."""

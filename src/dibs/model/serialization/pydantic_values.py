@@ -33,6 +33,8 @@ TAG_MEMBERS = (
     "JSON does not tell the members of the union apart. Make each member a model with its own Literal field, as in "
     '`kind: Literal["paid"] = "paid"`, or annotate a single type'
 )
+#: How pydantic writes a secret.
+_STARS = "**********"
 #: The most errors of a validation that a message names.
 _NAMED_ERRORS = 5
 
@@ -96,16 +98,29 @@ def write_model(model: Any, *, is_exact: bool) -> Any:
         except ValueError as error:
             if not hasattr(error, "errors"):
                 raise
-            problem = _find_change(model, model) or f"it cannot be read back: {describe_invalid(error, kind)}"
+            problem = _find_change(model, model) or _describe_unreadable(model, error)
         if not problem:
             return data
     raise TypeError(problem)
 
 
+def _describe_unreadable(model: Any, error: Any) -> str:
+    from dibs.model.serialization.pydantic_bytes import advise_on_invalid  # noqa: PLC0415 -- only errors need it
+
+    problem = f"it cannot be read back: {describe_invalid(error, type(model))}"
+    if any(each["input"] == _STARS for each in error.errors()):
+        return f"{problem}. That field is a secret, which pydantic does not write. {_REVEAL_FIELD}"
+    return problem + advise_on_invalid(model, error)
+
+
 def _dump(model: Any, **options: bool) -> Any:
     try:
         return model.model_dump(mode="json", **options)
-    except ValueError:  # includes pydantic's error for an unknown type, which names no field
+    except ValueError as failure:  # includes pydantic's error for an unknown type, which names no field
+        from dibs.model.serialization.pydantic_bytes import describe_unwritable  # noqa: PLC0415 -- only errors need it
+
+        if problem := describe_unwritable(model, failure):
+            raise TypeError(problem) from None
         for name in getattr(type(model), "model_fields", ()):
             try:
                 model.model_dump(mode="json", include={name}, **options)
@@ -129,10 +144,12 @@ def _find_change(model: Any, again: Any) -> str:
         if (parts := _pair_parts(sent, read)) is not None:
             pending += [(field + step, *pair) for step, *pair in parts]
         elif sent != read and (sent is None or type(sent) in _JSON_SCALARS or type(read) not in _JSON_SCALARS):
+            from dibs.model.serialization.pydantic_bytes import USE_BASE64, find_bytes  # noqa: PLC0415 -- as above
+
+            cause = USE_BASE64 if any(find_bytes(sent)) else f"In a union, the cause may be that {TAG_MEMBERS}"
             return (
                 f"the field {field} comes back from its JSON as another value. Its serializer must write what its "
-                "validator reads, and the validator must not change a valid value. In a union, the cause may be that "
-                f"{TAG_MEMBERS}"
+                f"validator reads, and the validator must not change a valid value. {cause}"
             )
     return ""
 
