@@ -2,8 +2,11 @@
 
 import importlib.util
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
+from threading import Barrier
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,8 +15,9 @@ from tests.support.waiting import TIMEOUT, until
 from tests.support.workers import Worker
 
 #: Added to a recipe. `follow` makes a flow, and `hold` delays the end of the awaited job's run. `Table` is shared.
+#: `write_answer` replaces a stand-in with one that waits for the test.
 ADDITIONS = """
-import contextlib, pathlib, time
+import asyncio, contextlib, pathlib, time
 
 class Table:
     def __contains__(self, key):
@@ -27,6 +31,12 @@ class Table:
 
 decisions = Table()
 
+async def write_answer(chat, question):
+    pathlib.Path(f"asked-{chat}").touch()
+    while pathlib.Path("held").exists():
+        await asyncio.sleep(0.01)
+    return question
+
 @app.task(retries=0)
 def follow(text: str) -> str:
     return text
@@ -37,7 +47,7 @@ def hold(job):
     try:
         yield
     finally:
-        if job.task in ("refunds.refund", "announcing.render", "plans.export"):
+        if job.task in ("refunds.refund", "announcing.render", "export_free", "export_paid"):
             with open("runs", "a") as runs:
                 print(job.id, file=runs)
             while pathlib.Path("held").exists():
@@ -110,17 +120,52 @@ def test_a_job_without_retries_waits_for_an_existing_one(start, tmp_path, is_in_
     assert last.result(timeout=TIMEOUT) == "Watch /videos/7.mp4"
 
 
-def test_each_plan_runs_as_many_exports_as_it_has_lanes(start, tmp_path):
-    plans = start("recipes/tenant-plans.md", "plans", slots=8)
+def test_each_tenant_runs_as_many_exports_as_its_plan_allows(start, tmp_path):
+    plans = start("recipes/tenant-plans.md", "plans", slots=32)
     (held := tmp_path / "held").touch()
     (runs := tmp_path / "runs").touch()
-    jobs = {plan: [plans.start_export(plan, plan, report) for report in range(6)] for plan in ("free", "paid")}
+    free = [plans.start_export("free", "free", report) for report in range(2)]
+    paid = [[plans.start_export(tenant, "paid", report) for report in (3, 6, 9, 12)] for tenant in "abcdef"]
 
-    until(lambda: len(runs.read_text().split()) >= 4)
+    until(lambda: len(runs.read_text().split()) >= 1 + 6 * 3)
 
-    assert set(runs.read_text().split()) == {job.id for job in (*jobs["free"][:1], *jobs["paid"][:3])}
+    assert set(runs.read_text().split()) == {free[0].id, *(job.id for jobs in paid for job in jobs[:3])}
     held.unlink()
-    assert [job.result(timeout=TIMEOUT) for job in (*jobs["free"], *jobs["paid"])] == [None] * 12
+    assert [job.result(timeout=TIMEOUT) for jobs in paid for job in jobs] == [None] * 24
+
+
+def test_simultaneous_calls_leave_only_the_newest_job(start, tmp_path):
+    chats = start("recipes/newest-call.md", "chats")
+    (held := tmp_path / "held").touch()
+    callers = 52  # more than a page of `app.jobs`
+    together, app, task = Barrier(callers, timeout=TIMEOUT), chats.app, chats.answer
+
+    def enqueue_together(*arguments):
+        together.wait()
+        job = task.enqueue(*arguments)
+        until(lambda: app.broker.ledger.job(job.id))  # RabbitMQ's ledger lags
+        together.wait()
+        return job
+
+    def search_together(**filters):
+        page = app.jobs(**filters)
+        together.wait()
+        return page
+
+    other = chats.send(8, "another chat")
+    running = chats.send(7, "the first question")
+    until((tmp_path / "asked-7").exists)
+    chats.answer = SimpleNamespace(enqueue=enqueue_together, name=task.name)
+    chats.app = SimpleNamespace(jobs=search_together, control=app.control)
+
+    with ThreadPoolExecutor(callers) as threads:
+        jobs = threads.map(lambda number: chats.send(7, str(number)), range(callers))
+        *older, newest = sorted(jobs, key=lambda job: job.id)
+
+    until(lambda: {job.status() for job in (running, *older)} == {"cancelled"})
+    held.unlink()
+    assert newest.result(timeout=TIMEOUT)
+    assert other.result(timeout=TIMEOUT)
 
 
 def test_a_failure_holds_its_key_until_a_retry_or_a_cancel(start, tmp_path):

@@ -1,15 +1,13 @@
-"""Each plan has its own rate."""
+"""Each plan has its own rate, and a waiting job keeps its plan."""
 
-from datetime import UTC, datetime
-
-from plans import start_call
+from plans import start_export
 
 from dibs.testing import Sandbox
 
 with Sandbox(failures="raise") as sandbox:
-    sandbox.now = datetime(2026, 3, 2, 9, tzinfo=UTC)
-    jobs = [[start_call(plan, plan) for _ in range(30)] for plan in ("free", "paid")]
+    free = [start_export("acme", "free", report) for report in range(30)]
+    upgraded = [start_export("acme", "paid", report) for report in range(30)]
 
-    sandbox.advance(1.95)
+    sandbox.advance(3500)
 
-    assert [sum(job.status() == "done" for job in each) for each in jobs] == [4, 20]
+    assert [sum(job.status() == "done" for job in jobs) for jobs in (free, upgraded)] == [10, 30]
