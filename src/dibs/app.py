@@ -820,7 +820,9 @@ def make_runner(app: Dibs) -> Runner:
     )
 
 
-def _fan_out(app: Dibs, message: Message, result: Any, rule: KeyRule | None, *, find_rule: FindRule) -> FannedOut:
+def _fan_out(
+    app: Dibs, message: Message, result: Any, rule: KeyRule | None, most_bytes: int, *, find_rule: FindRule
+) -> FannedOut:
     """Return the outcome of a job whose result has placeholders. Its children pass the hooks as in an enqueue."""
     from dibs.flows.fan_out import fan_out, warn_if_undecided  # noqa: PLC0415 -- only flows need it
 
@@ -829,6 +831,7 @@ def _fan_out(app: Dibs, message: Message, result: Any, rule: KeyRule | None, *, 
         message,
         result,
         rule,
+        most_bytes,
         namespace=app.namespace,
         add_headers=enqueuer.with_headers,
         send=enqueuer.capture,

@@ -28,7 +28,7 @@ else:
 
 #: The largest amount of progress. JSON parsers lose precision above it.
 _LARGEST_AMOUNT = 2.0**53
-#: The maximum length of a progress note.
+#: The characters that are kept of a progress note.
 _NOTE_CHARACTERS = 300
 #: In ms since 1970.
 _YEAR_10000 = 253_402_300_800_000
@@ -284,7 +284,7 @@ class CurrentJob(msgspec.Struct, frozen=True):
         Args:
             done: the amount that is done, in any unit.
             total: the whole amount, if it is known.
-            note: the current step, in at most 300 characters.
+            note: the current step, of which 300 characters are kept.
 
         Raises:
             BadOption: a value is invalid.
@@ -294,9 +294,7 @@ class CurrentJob(msgspec.Struct, frozen=True):
             total = _check_amount("total", total)
         if not isinstance(note, str):
             raise BadOption(f"progress(note={note!r:.80}): must be text, not {type(note).__name__}.")
-        if len(note) > _NOTE_CHARACTERS:
-            raise BadOption(f"progress(note={note[:40]!r}…): {len(note)} characters, at most {_NOTE_CHARACTERS}.")
-        self._watch.progress(done, total, str(note))  # msgspec does not write a subclass of str
+        self._watch.progress(done, total, str(note)[:_NOTE_CHARACTERS])  # msgspec does not write a subclass of str
 
 
 def arguments_of(message: Message, signature: Parameters | None) -> dict[str, Any]:

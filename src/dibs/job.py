@@ -36,7 +36,7 @@ from dibs.errors import (
     UnknownJob,
     UsageError,
 )
-from dibs.ledger.job_info import Ending, JobInfo, Status
+from dibs.ledger.job_info import Depth, Ending, JobInfo, Status
 from dibs.model.amounts import check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.codec import CallMark
@@ -114,22 +114,15 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
             UnknownJob: the job does not exist, or its record was removed.
             BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
         """
-        return self.info().status
+        return self._read("summary").status
 
-    @guarded
     def info(self) -> JobInfo:
         """Return the job's record: times, tags, runs, error, progress and log.
 
         Raises:
             UnknownJob, BrokerError: see `status`.
         """
-        broker = self._broker
-        while (found := broker.ledger.job(self.id)) is None:
-            # On RabbitMQ, the ledger may not yet have a job that was enqueued just now.
-            if broker.capabilities.is_ledger_exact or not self._is_fresh:
-                raise self._unknown()
-            time.sleep(_PAUSE)
-        return found
+        return self._read("whole")
 
     def watch(self) -> Watcher:
         """Yield a `JobInfo` at once and after each change of status or progress, with `for` or `async for`.
@@ -235,6 +228,16 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
             if not self.task and ending is not None and ending.result is not None:
                 return await in_timed_thread(timeout, lambda: self._result_of(ending))  # it reads the task's name
             return self._result_of(ending)
+
+    @guarded
+    def _read(self, depth: Depth) -> JobInfo:
+        broker = self._broker
+        while (found := broker.ledger.job(self.id, depth=depth)) is None:
+            # On RabbitMQ, the ledger may not yet have a job that was enqueued just now.
+            if broker.capabilities.is_ledger_exact or not self._is_fresh:
+                raise self._unknown()
+            time.sleep(_PAUSE)
+        return found
 
     def _reader(self, stream: Stream[T], after: str | None, timeout: float | None) -> Reader:
         from dibs.client.streams import Reader, cursor_of  # noqa: PLC0415 -- keeps `import dibs` light
@@ -364,7 +367,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     def _decode(self, result: bytes, note: str | None) -> R_co:
         task = self.task
         if not task:
-            found = self._broker.ledger.job(self.id)
+            found = self._broker.ledger.job(self.id, depth="summary")
             task = "" if found is None else found.task or ""
         try:
             value: R_co = self._source.read_result(task, result)

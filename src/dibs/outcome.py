@@ -10,6 +10,7 @@ import msgspec
 
 from dibs.errors import BadOption
 from dibs.model.amounts import check_seconds
+from dibs.model.headers import NEEDED
 from dibs.model.message import Message, to_datetime
 from dibs.model.values import Value
 from dibs.text.escaping import visible
@@ -29,8 +30,8 @@ Reason = Literal[
 
 #: Longest error text that is stored with a message, in UTF-8 bytes.
 ERROR_BYTES = 8192
-#: Longest result that is kept, in bytes of JSON.
-RESULT_BYTES = 1024 * 1024
+#: The default and the highest `max_result_bytes`. With its log, a result fits into RabbitMQ's default of 16 MiB.
+RESULT_BYTES, MOST_RESULT_BYTES = 1024 * 1024, 15 * 1024 * 1024
 #: The number of a job's last log lines that are kept.
 LOG_LINES = 100
 #: The number of characters shown of a result that is too large to keep.
@@ -253,17 +254,31 @@ def is_reason(value: Any) -> bool:
     return value in Reason.__args__  # type: ignore[attr-defined]  # typing gives Literal no such attribute
 
 
-def done_with(result: bytes, *, is_private: bool) -> Done:
+def done_with(result: bytes, message: Message, most_bytes: int) -> Done | Dead:
     """Return the outcome of a job that ends with this JSON, without a run."""
-    if len(result) <= RESULT_BYTES:
+    if len(result) <= most_bytes:
         return Done(result)
-    return Done(None, describe_too_large(result, is_private=is_private)[1])
+    reason, note = describe_too_large(result, most_bytes, is_private=message.is_private)
+    return bury_needed(reason) if NEEDED in message.headers else Done(None, note)
 
 
-def describe_too_large(result: bytes, *, is_private: bool) -> tuple[str, str]:
+def describe_too_large(result: bytes, most_bytes: int, *, is_private: bool) -> tuple[str, str]:
     """Return why a result is not kept, and the note that is stored in its place."""
-    reason = f"{len(result)} bytes of JSON; the limit is {RESULT_BYTES}."
+    reason = f"{len(result)} bytes of JSON; the limit is {most_bytes}. {advise_on_size(len(result))}"
     note = f"The result is not kept: {reason}"
     if not is_private:
         note += f" It begins: {visible(result[: _SHOWN * 4].decode('utf-8', 'replace')[:_SHOWN])}"
     return reason, note
+
+
+def advise_on_size(result_bytes: int) -> str:
+    """Return the fix for a result that exceeds its task's limit."""
+    if result_bytes <= MOST_RESULT_BYTES:
+        return "Raise the task's max_result_bytes, up to 15 MiB."
+    return "No max_result_bytes is above 15 MiB, so store the data elsewhere, and return its address."
+
+
+def bury_needed(reason: str, run: Run | None = None) -> Dead:
+    """Return the outcome of a job whose result is not kept, although another job needs it. A retry would not help."""
+    error = f"The result is not kept: {reason} Another job needs it. After a fix, replay this job."
+    return Dead("failed", clip_error(error), run=run)

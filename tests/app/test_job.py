@@ -618,8 +618,8 @@ def test_the_process_that_enqueued_a_job_waits_for_its_late_record(
     late = msgspec.structs.replace(broker.capabilities, is_ledger_exact=False)
     known = type(broker.ledger).job
 
-    def find(ledger: Any, id: str) -> Any:  # noqa: A002
-        return left.pop() if left else known(ledger, id)
+    def find(ledger: Any, id: str, **options: Any) -> Any:  # noqa: A002
+        return left.pop() if left else known(ledger, id, **options)
 
     monkeypatch.setattr(type(broker), "capabilities", late)
     monkeypatch.setattr(type(broker.ledger), "job", find)

@@ -220,3 +220,12 @@ def test_a_task_that_captures_everything_sends_no_interruption_or_snooze(app, ev
 
         assert len(sandbox.drain()) == 2
     assert events == []
+
+
+def test_a_needed_result_that_is_not_kept_is_an_event(app, events):
+    call = app.task(name="large", max_result_bytes=20)(lambda: "x" * 20).prepare()
+    app.task(name="echo")(lambda text: text).enqueue(call.output)
+
+    app.drain()
+
+    assert ["max_result_bytes" in event["exception"]["values"][0]["value"] for event in events] == [True]

@@ -22,7 +22,9 @@ def test_a_thousand_watchers_share_one_query_and_one_thread_which_ends_with_them
     monkeypatch.setattr(watch, "_INTERVAL", 0.05)
     jobs = app.enqueue_many(app.tasks["work"].prepare() for _ in range(1000))
     find, sizes, before = app.broker.ledger.find, [], set(threading.enumerate())
-    monkeypatch.setattr(app.broker.ledger, "find", lambda ids: sizes.append(len(ids)) or find(ids))
+    monkeypatch.setattr(
+        app.broker.ledger, "find", lambda ids, **options: sizes.append(len(ids)) or find(ids, **options)
+    )
 
     def threads():
         return [each.name for each in set(threading.enumerate()) - before]
@@ -40,7 +42,7 @@ def test_a_thousand_watchers_share_one_query_and_one_thread_which_ends_with_them
 
 
 def test_a_broker_error_reaches_the_watcher_which_can_continue(app, monkeypatch):
-    def fail(ids):
+    def fail(ids, depth):
         raise BrokerUnavailable("down")
 
     states = app.tasks["work"].enqueue().watch()

@@ -28,6 +28,7 @@ from dibs import (
     RetryIn,
     UsageError,
     current_job,
+    step,
 )
 from dibs.execution.run import Unwatched
 from dibs.model.checkpoints import CHECKPOINT_BYTES, read_saved, with_checkpoint
@@ -219,6 +220,22 @@ def test_a_refused_value_leaves_the_earlier_one(app, value, error):
 
     assert saved_in(again) == {"page": b'"a"'}
     assert "Retry: a" in again.error
+
+
+def test_the_error_of_a_large_checkpoint_names_steps_and_they_keep_the_value(app):
+    text = "x" * CHECKPOINT_BYTES
+
+    def walk(*, page: Checkpoint[str] = Checkpoint("")) -> None:
+        page.save(text)
+
+    @step(name="fetch")
+    def fetch() -> str:
+        return text
+
+    assert "@dibs.step" in run(app, job_of(app, walk)).message.error
+    job = app.task(name="stepping")(lambda: len(fetch())).enqueue()
+    app.drain()
+    assert job.info().steps[0].result_bytes == CHECKPOINT_BYTES + 2
 
 
 def test_a_job_from_an_old_producer_is_requeued_once(app):

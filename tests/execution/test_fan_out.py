@@ -208,7 +208,7 @@ def test_a_result_that_cannot_be_filled_in_is_only_not_kept(app, echo, monkeypat
     child = echo.prepare()
     app.task(name="split", private=is_private)(lambda: [child.output] * 2).enqueue()
     pending = app.drain()[0].message
-    monkeypatch.setattr(flows, "MOST_BYTES", 10)
+    monkeypatch.setattr(flows, "FILLED_BYTES", 10)
 
     assert "over 10 bytes" in flows.finish(pending, [flows.InputEnd(child.id, "done", b"123456")]).note
     assert ("why" in flows.finish(pending, [flows.InputEnd(child.id, "done", None, "why")]).note) != is_private

@@ -115,7 +115,7 @@ def test_a_result_that_is_too_large_is_not_kept_and_its_note_says_how_it_begins(
     assert kept is None
     assert note == (
         f"The result is not kept: {RESULT_BYTES + 6} bytes of JSON; the limit is {RESULT_BYTES}. "
-        f'It begins: "\\u001b{"x" * 193}'
+        f"Raise the task's max_result_bytes, up to 15 MiB. It begins: \"\\u001b{'x' * 193}"
     )
 
 

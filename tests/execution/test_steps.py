@@ -564,7 +564,7 @@ def test_9_a_step_that_snoozes_is_asked_again(app, sandbox):
 
 
 @pytest.mark.parametrize(
-    ("result", "words"), [(object(), "is not retried"), (7, "Expected `str`"), ("x" * 2**20, "return its address")]
+    ("result", "words"), [(object(), "is not retried"), (7, "Expected `str`"), ("x" * 2**20, "max_result_bytes")]
 )
 def test_a_result_that_cannot_be_saved_makes_a_dead_letter_at_once_even_if_it_is_caught(app, result, words):
     @step

@@ -107,7 +107,7 @@ def test_a_missing_result_is_explained(ends, text):
 def test_arguments_over_the_limit_are_refused_before_they_are_built():
     message = waiting(lambda output, _: [output("a")] * 100_000)
 
-    assert "over 15728640 bytes" in released(message, InputEnd("a", "done", b"1" * 2**20))["problem"]
+    assert "over 16252928 bytes" in released(message, InputEnd("a", "done", b"1" * 2**20))["problem"]
 
 
 def test_the_size_of_a_flow_counts_after_compression():

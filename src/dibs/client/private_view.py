@@ -102,12 +102,13 @@ class _Broker(_View[Broker]):
 
 
 class _Ledger(_View[Ledger]):
-    def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
-        found = self._whole.job(id)
+    def job(self, id: str, **options: Any) -> JobInfo | None:  # noqa: A002 -- the word of the API
+        found = self._whole.job(id, **options)
         return None if found is None else privacy.for_handle(found, self._private.names)
 
-    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
-        return {asked: privacy.for_handle(job, self._private.names) for asked, job in self._whole.find(ids).items()}
+    def find(self, ids: Collection[str], **options: Any) -> dict[str, JobInfo]:
+        found = self._whole.find(ids, **options)
+        return {asked: privacy.for_handle(job, self._private.names) for asked, job in found.items()}
 
     def jobs(self, selection: JobSelection, **options: Any) -> Page:
         page = self._whole.jobs(self._narrow(selection), **options)

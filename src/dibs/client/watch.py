@@ -106,7 +106,7 @@ def _poll(app: JobReader, requests: Sequence[_Request]) -> None:
     try:
         broker = view_of(app)
         lag = 0.0 if broker.capabilities.is_ledger_exact else LAG
-        found = broker.ledger.find({request.id for request in requests})
+        found = broker.ledger.find({request.id for request in requests}, depth="whole")
     except Exception as error:  # noqa: BLE001 -- each watcher raises it
         for request in requests:
             if request.future.set_running_or_notify_cancel():

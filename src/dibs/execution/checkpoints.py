@@ -107,7 +107,8 @@ class Saver:
             if (size_bytes := sum(map(len, values.values()))) > CHECKPOINT_BYTES:
                 raise MessageTooLarge(
                     f"Checkpoint {name!r} was not saved: the job's checkpoints would have {size_bytes:,} bytes of "
-                    f"JSON, and the limit is {CHECKPOINT_BYTES:,}. Store large data elsewhere, and save its address."
+                    f"JSON, and the limit is {CHECKPOINT_BYTES:,}. To keep larger results, replace the checkpoint "
+                    "with steps (@dibs.step). Or store the data elsewhere, and save its address."
                 )
             if not self._restored.first_save:
                 self._restored = replace(self._restored, first_save=now_ms())

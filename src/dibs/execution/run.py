@@ -22,7 +22,7 @@ from dibs.execution.retries import judge_failure
 from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
 from dibs.job import Prepared
 from dibs.model import codec
-from dibs.model.headers import JOURNAL
+from dibs.model.headers import JOURNAL, NEEDED
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy, find_snooze
 from dibs.model.serialization.conversions import is_job, refuse_value
@@ -31,7 +31,6 @@ from dibs.model.serialization.value_paths import find_unwritable, format_path
 from dibs.model.start_marks import bury_lost_run
 from dibs.outcome import (
     LOG_LINES,
-    RESULT_BYTES,
     Cancelled,
     Dead,
     Done,
@@ -40,6 +39,7 @@ from dibs.outcome import (
     Released,
     RetryIn,
     Run,
+    bury_needed,
     clip_error,
     describe_too_large,
 )
@@ -200,7 +200,7 @@ class Call(msgspec.Struct, frozen=True):
     #: Set if `around` hooks wrap the run.
     hooks: Hooks | None = None
     #: Returns the outcome of a result that has placeholders. None for a consumer.
-    fan_out: Callable[[Message, Any, KeyRule | None], FannedOut] | None = None
+    fan_out: Callable[[Message, Any, KeyRule | None, int], FannedOut] | None = None
     #: None for a consumer.
     signature: Signature | None = None
     #: Tells which keys a fan-out keeps.
@@ -344,7 +344,7 @@ class Call(msgspec.Struct, frozen=True):
             raise BadTask("A consumer cannot return the output of a prepared call. Enqueue the call instead.")
         if self.signature is not None:
             self.signature._refuse_plain("return", result)  # noqa: SLF001 -- not part of the public interface
-        return _FanOut(self.fan_out(self.message, result, self.key_rule))
+        return _FanOut(self.fan_out(self.message, result, self.key_rule, self.policy.max_result_bytes))
 
     def _fan_out(self, watch: Watch, result: Any, run: Run) -> Outcome:
         """Return the outcome of a run without `around` hooks whose result has placeholders."""
@@ -377,16 +377,16 @@ class Call(msgspec.Struct, frozen=True):
             data = None
         if data is None:  # outside the handler, so that the traceback of a failure shows only its own cause
             return self._fan_out(watch, result, run)
-        if len(data) <= RESULT_BYTES:
+        if len(data) <= self.policy.max_result_bytes:
             check = None if self.signature is None else self.signature._result_check  # noqa: SLF001 -- not public
             if check is None or self.message.is_private:
                 return Done(data, None, run)
             warning, swap = check.compare_result(result, data)
             return Done(data, swap, self._warn(_CHANGED, warning, run) if warning else run)
-        reason, note = describe_too_large(data, is_private=self.message.is_private)
-        return Done(None, note, self._warn(_NOT_KEPT, reason, run))
+        reason, note = describe_too_large(data, self.policy.max_result_bytes, is_private=self.message.is_private)
+        return self._without_result(reason, note, self._warn(_NOT_KEPT, reason, run))
 
-    def _done_without_json(self, result: Any, error: BadArguments, run: Run) -> Done:
+    def _done_without_json(self, result: Any, error: BadArguments, run: Run) -> Done | Dead:
         parts, is_private = list(find_unwritable(result)), self.message.is_private
         where = f" It is at {format_path('result', parts[0][0], hides_keys=False)}." if parts and parts[0][0] else ""
         cause = f"The {refuse_value(parts[0][1])}." if parts and is_job(parts[0][1]) else error
@@ -400,7 +400,11 @@ class Call(msgspec.Struct, frozen=True):
             )
         else:
             run = self._warn(_NOT_KEPT, reason, run)
-        return Done(None, f"The result is not kept{':' if is_private else '.'} {reason}", run)
+        note = f"The result is not kept{':' if is_private else '.'} {reason}"
+        return self._without_result(reason, note, run)
+
+    def _without_result(self, reason: str, note: str, run: Run) -> Done | Dead:
+        return bury_needed(reason, run) if NEEDED in self.message.headers else Done(None, note, run)
 
     def _warn(self, sentence: str, detail: str, run: Run) -> Run:
         """Log a warning, and add it to the run's log whatever the logging configuration is."""

@@ -45,7 +45,9 @@ _UNKNOWN_WAITS = (1.0, 60.0)
 
 
 class _FanOut(Protocol):
-    def __call__(self, message: Message, result: Any, rule: KeyRule | None, *, find_rule: FindRule) -> FannedOut: ...
+    def __call__(
+        self, message: Message, result: Any, rule: KeyRule | None, most_bytes: int, *, find_rule: FindRule
+    ) -> FannedOut: ...
 
 
 class Runner:
@@ -97,7 +99,7 @@ class Runner:
             return dead
         if message.task is None:
             return self._begin_raw(message)
-        if FLOW in headers and (outcome := _without_call(message)) is not None:
+        if FLOW in headers and (outcome := self._without_call(message)) is not None:
             return outcome
         loaded = self._loaded.get(message.task) or self._load(message, message.task)
         if not isinstance(loaded, tuple):
@@ -169,7 +171,7 @@ class Runner:
         return changed
 
     def _revise(self, message: Message) -> Message:
-        if message.task is None or (FLOW in message.headers and _without_call(message) is not None):
+        if message.task is None or (FLOW in message.headers and self._without_call(message) is not None):
             return message
         loaded = self._loaded.get(message.task) or self._load_task(message.task)
         if loaded is None:
@@ -183,10 +185,26 @@ class Runner:
         needs_arguments = task._key_rule is not None or task._select_tags is not None  # noqa: SLF001
         return revise(message, task, task.signature.decode_job(message) if needs_arguments else ((), {}))
 
+    def _without_call(self, message: Message) -> Outcome | None:
+        """Return the outcome of a flow's member whose task must not be called."""
+        from dibs.model.flows import problem_of, result_of  # noqa: PLC0415 -- only flows need it
+
+        if (result := result_of(message)) is not None:  # a fan-out that `finish` or version 0.3.0 has not ended
+            task = self._try_load(message.task or "")
+            return done_with(result, message, (task.policy if task else self._default_policy).max_result_bytes)
+        if problem := problem_of(message):
+            advice = "A replay cannot change this. Enqueue the flow again."
+            return Dead("bad-arguments", clip_error(f"{problem} {advice}"))
+        return None
+
     def _find_rule(self, name: str) -> KeyRule | None:
+        task = self._try_load(name)
+        return None if task is None else task._key_rule  # noqa: SLF001
+
+    def _try_load(self, name: str) -> AnyTask | None:
         with suppress(Exception, SystemExit):  # the jobs of that task report an import that fails
             if loaded := self._loaded.get(name) or self._load_task(name):
-                return loaded[0]._key_rule  # noqa: SLF001
+                return loaded[0]
         return None
 
     def _load(self, message: Message, name: str) -> _Loaded | Call | Outcome:
@@ -298,17 +316,6 @@ def _too_late(message: Message) -> Dead | None:
         return bury_lost_run()
     if message.expires is not None and (late := now_ms() - message.expires) > 0:
         return _expired(message, late / 1000)
-    return None
-
-
-def _without_call(message: Message) -> Outcome | None:
-    """Return the outcome of a flow's member whose task must not be called."""
-    from dibs.model.flows import problem_of, result_of  # noqa: PLC0415 -- only flows need it
-
-    if (result := result_of(message)) is not None:  # a fan-out that version 0.3.0 has released
-        return done_with(result, is_private=message.is_private)
-    if problem := problem_of(message):
-        return Dead("bad-arguments", clip_error(f"{problem} A replay cannot change this. Enqueue the flow again."))
     return None
 
 

@@ -27,7 +27,7 @@ from dibs.model.journal import RESULT, Output
 from dibs.model.journal_writer import FinishedStep
 from dibs.model.message import now_ms
 from dibs.model.steps import CallId
-from dibs.outcome import RESULT_BYTES, JobCancelled, JobInterrupted, JobTimeout
+from dibs.outcome import JobCancelled, JobInterrupted, JobTimeout, advise_on_size
 from dibs.process.threads import in_thread
 from dibs.text import notices
 
@@ -69,6 +69,7 @@ class RunSteps:
         check_ledger(host, message, first, has_ledger=watch.has_ledger)
         policy = job._policy  # noqa: SLF001
         self._may_hand_over, self._time_limit = policy.on_crash != "bury", policy.timeout
+        self._most_bytes = policy.max_result_bytes
         self._journal = watch.open_journal(message, {})
         self._loading = threading.Lock()
         #: By event loop. The calls that wait for the journal continue in their order, and so do their items.
@@ -307,11 +308,11 @@ class RunSteps:
         except Exception as error:  # noqa: BLE001 -- also a warning under `-W error`
             why = str(error) if isinstance(error, DibsError) else one_line(error)
             self._refuse(BadArguments(f"{why} The job is not retried, which would pay for step {step.name} again."))
-        if len(data) > RESULT_BYTES:
+        if len(data) > self._most_bytes:
             self._refuse(
                 MessageTooLarge(
                     f"The result of step {step.name} has {len(data):,} bytes of JSON, and the limit is "
-                    f"{RESULT_BYTES:,}. Store large data elsewhere, and return its address."
+                    f"{self._most_bytes:,}. {advise_on_size(len(data))}"
                 )
             )
         items = {stream: own.copy() for stream, own in output.items.copy().items()}  # a leftover may still write

@@ -16,8 +16,8 @@ from dibs.flows.inputs import Inputs
 from dibs.functions.keys import KeyRule
 from dibs.job import Prepared
 from dibs.model import codec, covering
-from dibs.model.flows import FIRST_VERSION, Membership, membership_of, with_membership
-from dibs.model.headers import OF_DJANGO_CALL
+from dibs.model.flows import FIRST_VERSION, Membership, membership_of, outputs_in, with_membership
+from dibs.model.headers import NEEDED, OF_DJANGO_CALL
 from dibs.model.keys import MAX_RUNNING, Keys, read_keys
 from dibs.model.message import Message
 from dibs.outcome import Bury, FannedOut
@@ -40,6 +40,7 @@ def fan_out(
     message: Message,
     result: Any,
     rule: KeyRule | None,
+    most_bytes: int,
     *,
     namespace: str,
     add_headers: AddHeaders,
@@ -54,7 +55,7 @@ def fan_out(
         BadOption, JobExists, MessageTooLarge: see `CallGraph`.
     """
     inputs = Inputs()
-    body = inputs.stencil.write(message.body, result=inputs.encode(result))
+    body = inputs.stencil.write(message.body, result=inputs.encode(result), most_bytes=most_bytes)
     own = membership_of(message.headers) or Membership(message.id, FIRST_VERSION)
     headers = covering.cover(
         message.headers, unique=bool(rule and rule.unique_covers), limit=bool(rule and rule.limit_covers)
@@ -69,7 +70,7 @@ def fan_out(
         for child in children:
             if deadlock := find_deadlock(child, find_rule):
                 raise Bury(deadlock)
-    children = send(join(children, own.flow))
+    children = send(join(children, own.flow, outputs_in(pending) if NEEDED in headers else ()))
     return FannedOut(with_membership(pending, own.flow, own.version + 1), tuple(children))
 
 

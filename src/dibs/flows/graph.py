@@ -9,7 +9,7 @@ from msgspec.structs import force_setattr
 
 from dibs.errors import BadOption, JobExists
 from dibs.job import Prepared
-from dibs.model.flows import FIRST_VERSION, check_count, check_size, with_membership
+from dibs.model.flows import FIRST_VERSION, check_count, check_size, outputs_in, with_membership
 from dibs.model.message import Message
 
 #: One step on the way of messages to the broker, such as the `on_enqueue` hooks.
@@ -71,9 +71,13 @@ def collect_children(calls: Iterable[_Call], parent: str) -> list[_Call]:
     return children
 
 
-def join(messages: Iterable[Message], flow: str) -> list[Message]:
-    """Return the messages as new members of a flow, or raise `MessageTooLarge`."""
-    members = [with_membership(message, flow, FIRST_VERSION) for message in messages]
+def join(messages: Sequence[Message], flow: str, returned: Iterable[str] = ()) -> list[Message]:
+    """Return the messages as new members of a flow, or raise `MessageTooLarge`.
+
+    `returned` has the members whose outputs are in a result that another job needs.
+    """
+    needed = {*returned, *(job for message in messages for job in outputs_in(message))}
+    members = [with_membership(message, flow, FIRST_VERSION, is_needed=message.id in needed) for message in messages]
     check_size(members)
     return members
 

@@ -24,6 +24,9 @@ STATUSES: tuple[Status, ...] = ("pending", "delayed", "ready", "running", "done"
 ENDED: frozenset[Status] = frozenset({"done", "dead", "cancelled"})
 UNFINISHED: frozenset[Status] = frozenset(STATUSES) - ENDED
 
+#: How much of a job is read: the fields of a list, all but a result of over 1 MiB, or all.
+Depth = Literal["summary", "details", "whole"]
+
 #: Stored in place of a private job's result.
 PRIVATE_NOTE = "The job is private: neither its arguments nor its result are kept."
 

@@ -5,7 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from dibs.ledger.job_info import Backlog, Calls, Ending, JobCounts, JobInfo, JobSelection, Matches, Page, SelectedJob
+from dibs.ledger.job_info import (
+    Backlog,
+    Calls,
+    Depth,
+    Ending,
+    JobCounts,
+    JobInfo,
+    JobSelection,
+    Matches,
+    Page,
+    SelectedJob,
+)
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 
@@ -45,11 +56,11 @@ class Ledger(Protocol):
         """
         ...
 
-    def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
-        """Return a job's full record. None if the job is unknown, or has ended and its record is gone."""
+    def job(self, id: str, *, depth: Depth = "details") -> JobInfo | None:  # noqa: A002 -- the word of the API
+        """Return a job's record. None if the job is unknown, or has ended and its record is gone."""
         ...
 
-    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
+    def find(self, ids: Collection[str], *, depth: Depth = "details") -> dict[str, JobInfo]:
         """Return the known jobs among `ids`, in one read. Ended jobs are as from `job`, the others as in a list."""
         ...
 

@@ -43,6 +43,8 @@ class Awaited(msgspec.Struct, frozen=True, omit_defaults=True):
     marker: str = ""
     #: Milliseconds from the release to the earliest start.
     delay: int = 0
+    #: The `max_result_bytes` of a job that has fanned out; 0 for the default.
+    most_bytes: int = 0
 
 
 class Body(Arguments, frozen=True, forbid_unknown_fields=False, gc=False):

@@ -18,13 +18,14 @@ from msgspec.structs import replace
 
 from dibs.errors import MessageTooLarge
 from dibs.model.body import Awaited, Body, as_written, read_body, read_runnable
-from dibs.model.headers import FLOW, TAGS
+from dibs.model.headers import FLOW, NEEDED, TAGS
 from dibs.model.keys import read_keys, with_keys
 from dibs.model.message import Message
 from dibs.model.tracebacks import raised_in
-from dibs.outcome import RESULT_BYTES, Done, done_with
+from dibs.outcome import MOST_RESULT_BYTES, RESULT_BYTES, Done, advise_on_size, done_with
 
 __all__ = [
+    "FILLED_BYTES",
     "FIRST_VERSION",
     "FLOW",
     "MOST_BYTES",
@@ -40,6 +41,7 @@ __all__ = [
     "inputs_of",
     "known_arguments",
     "membership_of",
+    "outputs_in",
     "problem_of",
     "readable_body",
     "release",
@@ -52,8 +54,10 @@ __all__ = [
 FIRST_VERSION = 1
 #: The jobs that one enqueue or fan-out adds to a flow, without the last one: a batch of this size has a callback.
 MOST_JOBS = 100_000
-#: Those jobs after compression, and the filled-in arguments of one job.
+#: Those jobs after compression.
 MOST_BYTES = 15 * 1024 * 1024
+#: The filled-in arguments of one job: the largest result, and room for other arguments.
+FILLED_BYTES = MOST_RESULT_BYTES + 512 * 1024
 #: The characters of an error that reach the jobs that wait.
 DETAIL_CHARACTERS = 200
 
@@ -118,10 +122,13 @@ def membership_of(headers: Mapping[str, object]) -> Membership | None:
     return None if found is None else Membership(found[2], int(found[1]))
 
 
-def with_membership(message: Message, flow: str, version: int) -> Message:
+def with_membership(message: Message, flow: str, version: int, *, is_needed: bool = False) -> Message:
     """Return the message with the header and the tag of a flow. Its unique key is marked as a member's."""
     tags = {**message.tags, FLOW: flow} if TAGS in message.headers else {FLOW: flow}
-    message = replace(message, headers={**message.headers, FLOW: f"{version}/{flow}", TAGS: tags})
+    headers = {**message.headers, FLOW: f"{version}/{flow}", TAGS: tags}
+    if is_needed:
+        headers[NEEDED] = True
+    message = replace(message, headers=headers)
     keys = read_keys(message.headers)
     return message if keys is None else with_keys(message, keys)
 
@@ -143,9 +150,10 @@ class Stencil:
         position = self._add(job, _MUST_SUCCEED * must_succeed | _NEEDS_RESULT | _IS_PRIVATE * is_private)
         return f"{_opening(self._marker)}{'output' if must_succeed else 'ended'}:{position}"
 
-    def write(self, call: bytes, *, result: bytes = b"", delay: int = 0) -> bytes:
-        """Return the body of a job that waits. `delay` is in ms."""
-        inputs = Awaited(list(zip(self._positions, self._flags, strict=True)), self._marker, delay)
+    def write(self, call: bytes, *, result: bytes = b"", delay: int = 0, most_bytes: int = RESULT_BYTES) -> bytes:
+        """Return the body of a job that waits. `delay` is in ms, and `most_bytes` is the limit of `result`."""
+        jobs = list(zip(self._positions, self._flags, strict=True))
+        inputs = Awaited(jobs, self._marker, delay, 0 if most_bytes == RESULT_BYTES else most_bytes)
         body = read_runnable(call)
         return Body(body.args, body.kwargs, msgspec.Raw(result), inputs).encode()
 
@@ -162,6 +170,15 @@ def inputs_of(message: Message) -> list[Input]:
     body = _read(message.body, b'"inputs"')
     jobs = [] if body is None or body.inputs is None else body.inputs.jobs
     return [Input(job, bool(flags & _MUST_SUCCEED), bool(flags & _NEEDS_RESULT)) for job, flags in jobs]
+
+
+def outputs_in(message: Message) -> list[str]:
+    """Return the jobs whose `.output` is in the arguments or the result of a message that a `Stencil` has written."""
+    body = _read(message.body, b":output:")
+    if body is None or (inputs := body.inputs) is None:
+        return []
+    _, *pieces = message.body.split(f'"{_opening(inputs.marker)}output:'.encode())
+    return [inputs.jobs[int(piece[: piece.index(b'"')])][0] for piece in pieces]
 
 
 def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
@@ -187,17 +204,21 @@ def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
 def finish(message: Message, ends: Iterable[InputEnd]) -> Done | None:
     """Return the outcome of a fan-out whose inputs have ended. For any other job, return None without reading `ends`.
 
-    The work is done, so a result that is missing or too large is no failure. It is only not kept.
+    A result that is missing or too large is only not kept. But if another job needs it, this returns None too.
+    After `release`, a worker then checks it against the task's present limit, also after a replay.
     """
     body = _read(message.body, b'"result"')
     if body is None or body.inputs is None or not body.result:
         return None
+    most_bytes = body.inputs.most_bytes or RESULT_BYTES
     try:
-        return done_with(_fill_all(bytes(body.result), body.inputs, ends), is_private=message.is_private)
+        outcome = done_with(_fill_all(bytes(body.result), body.inputs, ends), message, most_bytes)
     except _TooLarge:
-        return Done(None, f"The result is not kept: over {MOST_BYTES} bytes of JSON; the limit is {RESULT_BYTES}.")
+        reason = f"over {FILLED_BYTES} bytes of JSON; the limit is {most_bytes}. {advise_on_size(FILLED_BYTES)}"
+        outcome = Done(None, f"The result is not kept: {reason}")
     except _Unusable as error:
-        return Done(None, f"The result is not kept. {'A child has no result.' if message.is_private else error}")
+        outcome = Done(None, f"The result is not kept. {'A child has no result.' if message.is_private else error}")
+    return outcome if isinstance(outcome, Done) and (outcome.result or NEEDED not in message.headers) else None
 
 
 def with_problem(message: Message, problem: str) -> Message:
@@ -216,15 +237,15 @@ def _fill_all(json: bytes, inputs: Awaited, ends: Iterable[InputEnd]) -> bytes:
     first, *pieces = json.split(f'"{_opening(inputs.marker)}'.encode())
     by_job, parts, size = {end.job: end for end in ends}, [first], len(first)
     for piece in pieces:
-        if size > MOST_BYTES:
+        if size > FILLED_BYTES:
             break
         name, _, rest = piece.partition(b'"')
         value = _fill(name, inputs, by_job)
         parts += value, rest
         size += len(value) + len(rest)
-    if size > MOST_BYTES:
+    if size > FILLED_BYTES:
         raise _TooLarge(
-            f"With the results of its inputs, the job's arguments have over {MOST_BYTES} bytes. Let the inputs store "
+            f"With the results of its inputs, the job has over {FILLED_BYTES} bytes. Let the inputs store "
             "large values elsewhere and return their names, or combine the results in several levels."
         )
     return b"".join(parts)

@@ -24,7 +24,7 @@ from dibs.model.headers import RETRIES, TICK_DISTANCE, TIMEOUT
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Message, new_id, now_ms
 from dibs.model.names import check_id, check_queue_name
 from dibs.model.serialization.numpy_scalars import from_numpy
-from dibs.outcome import Bury, JobTimeout, Retry, Snooze
+from dibs.outcome import MOST_RESULT_BYTES, RESULT_BYTES, Bury, JobTimeout, Retry, Snooze
 from dibs.text import migration_hints
 from dibs.text.spelling import did_you_mean
 
@@ -34,6 +34,8 @@ ErrorKinds = ErrorKind | tuple[ErrorKind, ...]
 #: An option of another type, such as a NumPy scalar, is converted, because schedules store their options.
 _BUILTIN_TYPES = frozenset((type(None), bool, int, float, str, dt.timedelta))
 _CHOICES = {"annotations": ("enforce", "warn"), "on_crash": ("rerun", "bury"), "on_lost": ("continue", "stop")}
+#: None and every 64-bit integer fit, so a run need not check those. A number that means megabytes is refused.
+_LEAST_RESULT_BYTES = 20
 
 #: Set in a test's sandbox, which checks each message that has `at=`.
 CHECK_AT: ContextVar[Callable[[Message], None] | None] = ContextVar("dibs-check-at", default=None)
@@ -68,10 +70,12 @@ class TaskOptions(TypedDict, total=False):
     on_crash: Literal["rerun", "bury"]
     #: "stop" interrupts a run when its `is_lost` is set, and runs the job again after that. Default: "continue".
     on_lost: Literal["continue", "stop"]
+    #: The most bytes of JSON in the result of a job, and of each of its steps. Up to 15 MiB. Default: 1 MiB.
+    max_result_bytes: int
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
-    """The rules of a run: its arguments, its time limit, and what follows a failure."""
+    """The rules of a run: its arguments, its time limit, its result, and what follows a failure."""
 
     retries: int = 8
     backoff: Backoff = Backoff()
@@ -81,6 +85,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     annotations: Literal["enforce", "warn"] = "enforce"
     on_crash: Literal["rerun", "bury"] = "rerun"
     on_lost: Literal["continue", "stop"] = "continue"
+    max_result_bytes: int = RESULT_BYTES
 
     def __post_init__(self) -> None:
         for name, choices in _CHOICES.items():
@@ -88,6 +93,9 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
                 raise BadOption(f"{name}={value!r:.80}: must be {choices[0]!r} or {choices[1]!r}.")
         retries = check_integer("retries", self.retries, 0, math.inf, "0 (run once) or more")
         force_setattr(self, "retries", min(retries, sys.maxsize))
+        rule = f"from {_LEAST_RESULT_BYTES} to {MOST_RESULT_BYTES} bytes, which is 15 * 1024 * 1024"
+        most = check_integer("max_result_bytes", self.max_result_bytes, _LEAST_RESULT_BYTES, MOST_RESULT_BYTES, rule)
+        force_setattr(self, "max_result_bytes", most)
         if self.timeout is not None:
             rule = "above 0 seconds and finite, or None for no limit"
             timeout = check_seconds("timeout", self.timeout, ABOVE_ZERO, FINITE, rule)

@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, TypeVar
 
 from dibs.errors import BadOption, MessageTooLarge
-from dibs.model.headers import FLOW, TAGS
+from dibs.model.headers import FLOW, NEEDED, TAGS
 from dibs.model.message import Message
 
 T = TypeVar("T")
@@ -24,7 +24,7 @@ HEADER_DEPTH = 64
 #: A name in an AMQP table has one byte for its length.
 _NAME_BYTES = 255
 #: These headers have smaller limits of their own.
-_SMALL = ({TAGS}, {TAGS, FLOW})
+_SMALL = ({TAGS}, {TAGS, FLOW}, {TAGS, FLOW, NEEDED})
 
 
 def check_batch(items: Iterable[T], what: str) -> list[T]:

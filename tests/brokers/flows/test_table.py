@@ -62,7 +62,7 @@ def test_a_job_is_ready_once_when_its_inputs_are_done(table):
         {"m0": "released", "total": "pending"},
         [("m0", 1)],
     )
-    assert table.ends_of(["total"]) == {
+    assert next(table.ends_of(["total"])) == {
         "total": [InputEnd("m0", "done", None, "too large"), InputEnd("m1", "done", b"1")]
     }
     assert table.apply([end("m0")]).ready == []
@@ -73,7 +73,7 @@ def test_a_death_stalls_a_long_chain_and_a_replay_continues_it(table):
     table.apply([*chain, member("cleanup", any_end=["1500"])])
 
     death = table.apply([end("0", "dead", detail="failed: Oops")])
-    (told,) = table.ends_of(["cleanup"])["cleanup"]
+    (told,) = next(table.ends_of(["cleanup"]))["cleanup"]
     replay = table.apply([end("0", "ready")])
 
     assert (len(death.stalled), jobs(death.ready)) == (1500, ["cleanup"])
@@ -146,12 +146,29 @@ def test_a_replay_is_noticed_in_either_order_and_a_dump_keeps_the_cleared_expiry
 
 
 def test_results_beyond_the_limit_are_not_read(table, monkeypatch):
-    monkeypatch.setattr(reading, "MOST_BYTES", 3000)
+    monkeypatch.setattr(reading, "FILLED_BYTES", 3000)
     table.apply([*batch(4), *(end(f"m{number}", result=b"1" * 2000) for number in range(4))])
 
-    ends = table.ends_of(["total"])["total"]
+    ends = next(table.ends_of(["total"]))["total"]
 
     assert sorted(len(each.result or b"") for each in ends) == [0, 0, 2000, 2000]
+
+
+def test_large_results_are_read_for_few_jobs_at_a_time(table, monkeypatch):
+    monkeypatch.setattr(reading, "FILLED_BYTES", 5000)
+    table.apply([member("source"), *(member(name, "source") for name in "abcde"), end("source", result=b"1" * 2000)])
+
+    parts = list(table.ends_of("abcde"))
+
+    assert ["".join(part) for part in parts] == ["ab", "cd", "e"]
+    assert {len(each.result) for part in parts for (each,) in part.values()} == {2000}
+
+
+def test_a_page_of_a_dump_has_few_large_results(holding, monkeypatch):
+    monkeypatch.setattr("dibs.brokers.flows.table._PAGE_BYTES", 3000)
+    holding.apply([*batch(4), *(end(f"m{number}", result=b"1" * 2000) for number in range(4))])
+
+    assert [[record.job for record in page] for page in holding.dump(100)] == [["m0", "m1"], ["m2", "m3"], ["total"]]
 
 
 def test_links_count_all_neighbours_and_list_the_dead_ones_first(table):

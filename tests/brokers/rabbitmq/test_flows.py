@@ -116,11 +116,21 @@ def test_a_flow_above_the_servers_limit_is_refused_and_leaves_no_job(mill):
 
 def test_a_result_above_the_servers_limit_is_an_end_without_a_result(mill):
     member = mill.app.task(name="large")(noise).prepare()
-    needy = mill.number.prepare(member.output)
 
-    assert mill.result(mill.finish.enqueue([needy.ended])) == ["dead"]
-    assert "max_message_size" in mill.has("dead", needy).error
+    assert mill.result(mill.finish.enqueue([member.ended])) == ["done"]
     assert mill.has("done", member).result is None
+
+
+def test_a_needed_result_above_the_servers_limit_makes_its_job_the_dead_letter(mill):
+    results = ["x" * (SIZE // 2), "x" * SIZE]
+    member = mill.app.task(name="large")(lambda: results.pop()).prepare()  # noqa: PLW0108
+    job = mill.app.task(name="first")(lambda text: text[0]).enqueue(member.output)
+
+    mill.drain("dead", member, job)
+    assert "max_message_size" in mill.has("dead", member).error
+    mill.replay(1)
+
+    assert mill.result(job) == "x"
 
 
 def test_a_fan_out_above_the_servers_limit_is_a_dead_letter(mill):

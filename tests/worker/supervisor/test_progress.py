@@ -101,6 +101,15 @@ def test_of_threads_that_speak_at_once_no_last_word_is_lost(line: FakeLink) -> N
     assert last == dict.fromkeys(range(4), Progress(2000))
 
 
+def test_a_long_note_is_cut(line):
+    _, job = surround(line)
+
+    job.progress(1, 2, "é" * 301)
+
+    until(lambda: bool(line.said))
+    assert line.said[0].note.progress == Progress(1, 2, "é" * 300)
+
+
 def test_the_log_is_told_while_the_run_goes_on_and_its_last_lines_at_the_end(line: FakeLink) -> None:
     watch, _ = surround(line)
 
@@ -149,7 +158,6 @@ def test_in_a_process_that_a_task_forks_nothing_is_told_and_nobody_waits(line: F
         (1, -1, "", "total=-1"),
         (1, "many", "", "total='many'"),
         (1, 2, None, "note=None"),
-        (1, 2, "x" * 301, "301 characters"),
     ],
 )
 def test_progress_that_is_none_is_refused(line: FakeLink, done: float, total: float, note: str, text: str) -> None:

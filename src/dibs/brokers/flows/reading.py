@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from heapq import nsmallest
 
 from dibs.brokers.flows import statements
@@ -22,10 +22,10 @@ from dibs.brokers.flows.contract import (
 from dibs.brokers.flows.rules import SEEN, State, Step, status_of
 from dibs.brokers.tables.connection import Connection
 from dibs.ledger.job_info import Progress, Status
-from dibs.model.flows import MOST_BYTES, InputEnd
+from dibs.model.flows import FILLED_BYTES, InputEnd
 
 _URGENCY = {"dead": 0, "cancelled": 1, "pending": 2, "ready": 2, "done": 3}
-_TOO_LARGE = f"The results that the job needs have over {MOST_BYTES} bytes together."
+_TOO_LARGE = f"The results that the job needs have over {FILLED_BYTES} bytes together."
 
 
 def listed(ids: Iterable[str]) -> str:
@@ -56,26 +56,41 @@ def causes(connection: Connection, letters: Collection[str]) -> dict[str, Cause]
     return {job: found.get(job) or Cause(job, "", "") for job in letters}
 
 
-def ends_of(connection: Connection, jobs: Collection[str]) -> dict[str, list[InputEnd]]:
-    """Return what `release` needs for each of these ready jobs. Results beyond its limit are not read."""
+def ends_of(connection: Connection, jobs: Collection[str]) -> Iterator[dict[str, list[InputEnd]]]:
+    """Yield what `release` needs for each of these ready jobs, in their order. Results beyond its limit are not read.
+
+    A part has one job, or as many as get at most `FILLED_BYTES` together. Without jobs, there is one empty part.
+    """
     ends: dict[str, list[InputEnd]] = {job: [] for job in jobs}
     rows = connection.execute(statements.NEEDED_ENDS, (listed(jobs),)).fetchall() if jobs else []
     sizes = dict.fromkeys(jobs, 0)
-    large: list[tuple[str, str]] = []
+    large: dict[str, list[str]] = {}
     stalling = causes(connection, {row[3] for row in rows if row[3]})
     for job, name, state, cause, detail, size, result in rows:
-        if size and result is None and sizes[job] <= MOST_BYTES:
-            large.append((job, name))
+        if size and result is None and sizes[job] <= FILLED_BYTES:
+            large.setdefault(job, []).append(name)
         elif size and result is None:
             ends[job].append(InputEnd(name, "done", None, _TOO_LARGE))
         elif state in SEEN:
             ends[job].append(InputEnd(name, SEEN[state], result, _explain(stalling[cause]) if cause else detail))
         sizes[job] += size or 0
-    if large:
-        found = connection.execute(statements.ENDS, (listed({name for _, name in large}),))
-        results = {name: result for name, _, result in found}
-        for job, name in large:
-            ends[job].append(InputEnd(name, "done", results[name]))
+    part: dict[str, list[InputEnd]] = {}
+    part_bytes = 0
+    for job, size in sizes.items():
+        if part and part_bytes + size > FILLED_BYTES:
+            yield _add_large(connection, part, large)
+            part, part_bytes = {}, 0
+        part[job], part_bytes = ends.pop(job), part_bytes + size
+    yield _add_large(connection, part, large)
+
+
+def _add_large(
+    connection: Connection, ends: dict[str, list[InputEnd]], large: dict[str, list[str]]
+) -> dict[str, list[InputEnd]]:
+    if names := {name for job in ends for name in large.get(job, ())}:
+        results = {name: result for name, _, result in connection.execute(statements.ENDS, (listed(names),))}
+        for job, own in ends.items():
+            own.extend(InputEnd(name, "done", results[name]) for name in large.get(job, ()))
     return ends
 
 

@@ -2,15 +2,17 @@
 
     table = FlowTable(connection)
     effects = table.apply(records.enqueued(messages, now))
-    ends = table.ends_of([step.job for step in effects.ready if step.waits])
+    for ends in table.ends_of([step.job for step in effects.ready if step.waits]): ...
 
 It begins no transaction and takes no lock: writers of one flow must take turns.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import accumulate
 from typing import Literal
 
 import msgspec
@@ -35,7 +37,11 @@ _CALLS = "CREATE TABLE dibs_step_calls (job TEXT PRIMARY KEY, call BLOB NOT NULL
 _STEPS_WAITING = """
 CREATE INDEX dibs_steps_waiting ON dibs_steps (state, queue) WHERE state IN ('pending', 'ready', 'stalled')"""
 # Served by the rowid. A dump keeps this order, in which `take_ready` releases jobs.
-_OLDEST = f"SELECT rowid, {statements.STEP} FROM dibs_steps WHERE rowid > ? ORDER BY rowid LIMIT ?"  # noqa: S608
+_OLDEST = f"""
+SELECT rowid, coalesce(length(result), 0), {statements.STEP} FROM dibs_steps WHERE rowid > ? ORDER BY rowid LIMIT ?
+"""  # noqa: S608
+#: A page of a dump gets no further record once its results have so many bytes.
+_PAGE_BYTES = 8 * 1024 * 1024
 
 
 class FlowTable:
@@ -64,7 +70,7 @@ class FlowTable:
             records, ahead
         )
 
-    def ends_of(self, jobs: Collection[str]) -> dict[str, list[InputEnd]]:
+    def ends_of(self, jobs: Collection[str]) -> Iterator[dict[str, list[InputEnd]]]:
         """Return the ends that `release` needs for each of these jobs. Call it before the next `apply`."""
         return reading.ends_of(self._connection, jobs)
 
@@ -214,7 +220,8 @@ class HoldingFlowTable(FlowTable):
         """
         after = 0
         while rows := self._connection.execute(_OLDEST, (after, most)).fetchall():
-            yield self._to_records([Step(*row[1:]) for row in rows])
+            del rows[bisect_left(list(accumulate(row[1] for row in rows)), _PAGE_BYTES) + 1 :]
+            yield self._to_records([Step(*row[2:]) for row in rows])
             after = rows[-1][0]
 
     def _to_records(self, steps: Sequence[Step]) -> list[FlowRecord]:

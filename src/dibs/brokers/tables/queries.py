@@ -22,6 +22,7 @@ from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, DUE, PEND
 from dibs.ledger.job_info import (
     ENDED,
     Backlog,
+    Depth,
     Ending,
     JobInfo,
     JobSelection,
@@ -36,6 +37,7 @@ from dibs.model.body import as_written
 from dibs.model.checkpoints import count_snoozes, read_saved
 from dibs.model.headers import SNOOZE_REASON, STEPS, read_tags, user_headers
 from dibs.model.message import now_ms
+from dibs.outcome import RESULT_BYTES
 
 #: The states, by their stored numbers. A delayed job that is due is reported as ready.
 _STATUSES: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled")
@@ -104,10 +106,13 @@ BY_SEQ = _SUMMARIES + "WHERE seq IN (SELECT value FROM json_each(?))"
 # Served by the index of the ids.
 BY_ID = _SUMMARIES + "WHERE id = ? AND queue || '' BETWEEN ? AND ?"
 BY_IDS = _SUMMARIES + "WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"
-DETAILS = f"""
-SELECT id, note, result, {BODY}, headers, log, (SELECT asked FROM dibs_cancels AS request WHERE request.job = id)
+# A length is known without reading the value.
+WHOLE_DETAILS = f"""
+SELECT id, note, result, {BODY}, headers, log, (SELECT asked FROM dibs_cancels AS request WHERE request.job = id),
+       length(result)
 FROM dibs_jobs LEFT JOIN dibs_notes ON job = id WHERE id IN (SELECT value FROM json_each(?))
 """
+DETAILS = WHOLE_DETAILS.replace(" result,", f" CASE WHEN length(result) <= {RESULT_BYTES} THEN result END,")
 PLACES_OF_IDS = """
 SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq < ? ORDER BY +seq DESC
 """
@@ -225,8 +230,9 @@ def job(
     prefix: str = "",
     now: int | None = None,
     is_index: bool = False,
+    depth: Depth = "details",
 ) -> JobInfo | None:
-    """Return a job with all its details, or None if it is unknown.
+    """Return a job with its details, or None if it is unknown.
 
     Args:
         connection: to a file that has the tables.
@@ -234,22 +240,29 @@ def job(
         prefix: the namespace with its dot, or "".
         now: in ms since 1970; None is the current time.
         is_index: the tables are RabbitMQ's index, whose jobs lack the header `STEPS`.
+        depth: how much to read.
     """
     row = connection.execute(BY_ID, (id, prefix, prefix + _LAST_CHARACTER)).fetchone()
     if row is None:
         return None
     info = _to_info(_Summary(*row), now=now_ms() if now is None else now, prefix=prefix)
-    return _detailed(connection, [info], is_index=is_index).get(info.id, info)
+    return _detailed(connection, [info], depth, is_index=is_index).get(info.id, info)
 
 
 def find(
-    connection: Connection, ids: Collection[str], *, prefix: str = "", now: int | None = None, is_index: bool = False
+    connection: Connection,
+    ids: Collection[str],
+    *,
+    prefix: str = "",
+    now: int | None = None,
+    is_index: bool = False,
+    depth: Depth = "details",
 ) -> list[JobInfo]:
     """Return the known jobs among these. See `Ledger.find`, and `job` for the options."""
     now = now_ms() if now is None else now
     rows = connection.execute(BY_IDS, (json.dumps(list(ids)), prefix, prefix + _LAST_CHARACTER)).fetchall()
     found = [_to_info(_Summary(*row), now=now, prefix=prefix) for row in rows]
-    detailed = _detailed(connection, [info for info in found if info.status in ENDED], is_index=is_index)
+    detailed = _detailed(connection, [info for info in found if info.status in ENDED], depth, is_index=is_index)
     return [detailed.get(info.id, info) for info in found]
 
 
@@ -535,15 +548,16 @@ def to_status(state: int, due: int | None, now: int) -> Status:
     return _MARKS.get(due) or ("ready" if due is None or due <= now else "delayed")
 
 
-def _detailed(connection: Connection, infos: list[JobInfo], *, is_index: bool) -> dict[str, JobInfo]:
+def _detailed(connection: Connection, infos: list[JobInfo], depth: Depth, *, is_index: bool) -> dict[str, JobInfo]:
     """Return these jobs by id, with the fields that a list leaves out.
 
     A job may be missing, because RabbitMQ's index is read without a transaction.
     """
-    if not (by_id := {info.id: info for info in infos}):
+    if depth == "summary" or not (by_id := {info.id: info for info in infos}):
         return {}
     ids = (json.dumps(list(by_id)),)
-    details, earlier = connection.execute(DETAILS, ids), connection.execute(_RUNS, ids)
+    details = connection.execute(WHOLE_DETAILS if depth == "whole" else DETAILS, ids)
+    earlier = connection.execute(_RUNS, ids)
     runs: dict[str, list[list[Any]]] = {}
     for job_id, *run in earlier:
         runs.setdefault(job_id, []).append(run)
@@ -558,7 +572,7 @@ def _detailed(connection: Connection, infos: list[JobInfo], *, is_index: bool) -
 
 
 def _with_details(info: JobInfo, details: list[Any], run_rows: list[list[Any]]) -> JobInfo:
-    note, result, body, stored_headers, log, asked = details
+    note, result, body, stored_headers, log, asked, result_bytes = details
     headers = tags.read_headers(stored_headers)
     reason = headers.get(SNOOZE_REASON)
     runs = [_to_run(row, is_private=info.is_private) for row in run_rows]
@@ -579,7 +593,7 @@ def _with_details(info: JobInfo, details: list[Any], run_rows: list[list[Any]]) 
         body=None if info.is_private or (note is not None and not body) else as_written(body, headers),
         headers={} if info.task is None or info.is_private else user_headers(headers),
         result=None if info.is_private else result,
-        note=note,
+        note=_note_of_large(result_bytes, note) if result_bytes and result is None else note,
         cancel_asked=read_time(asked) if info.status == "running" else None,
         runs=runs,
         log=_decode(_LOG, log) or [],
@@ -587,6 +601,10 @@ def _with_details(info: JobInfo, details: list[Any], run_rows: list[list[Any]]) 
         snoozes=count_snoozes(headers),
         snooze_reason=("" if info.is_private else reason) if isinstance(reason, str) else None,
     )
+
+
+def _note_of_large(result_bytes: int, note: str | None) -> str:
+    return f"{note or ''} The result has {result_bytes:,} bytes, too many to show. `dibs result` prints it.".lstrip()
 
 
 def _to_checkpoints(headers: dict[str, Any]) -> dict[str, Any]:

@@ -30,7 +30,7 @@ def in_order(effects):
 
 
 def answers(table, jobs):
-    ends = {job: sorted(each, key=repr) for job, each in table.ends_of(jobs).items()}
+    ends = {job: sorted(each, key=repr) for job, each in next(table.ends_of(jobs)).items()}
     reach = [table.reach(change, jobs[2:5]) for change in ("cancel", "purge", "drop", "replay")]
     walks = sorted(table.unfinished(jobs[-2:])), sorted(table.waiting_for(jobs[:2])), table.awaited(jobs[-1])
     return ends, reach, walks, table.links(jobs[5]), table.summary(is_thorough=True)
@@ -107,7 +107,7 @@ def test_no_statement_reads_other_members_whatever_the_statistics_say(postgres_w
         "links": lambda: table.links("small"),
         "summary": table.summary,
         "release": lambda: table.apply([records.following(job, "done", 2) for job in ("small0", "small1")]),
-        "ends": lambda: table.ends_of(["small"]),
+        "ends": lambda: next(table.ends_of(["small"])),
         "finish": lambda: table.apply([records.following("small", "done", 2)]),
         "forget": lambda: table.forget(table.finished(2, 10), 10),
     }

@@ -144,7 +144,8 @@ _SELECTING_BY_STATE = (
     *(letter_groups.WITHOUT_ROW, letter_groups.EXAMPLES),
 )
 _SELECTING_BY_ID = (
-    *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
+    *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.WHOLE_DETAILS),
+    *(queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
     *(queries.FITTING_TAGGED, bulk_reads.BODIES, queue_stats.RUNS, queue_stats.FAILED_LAST),
     *(dead_letters.NAMED, app_scope.JOBS_IN),
     *(moving.PARKED_AMONG, snoozes.SNOOZED, covers.JOBS, bulk_reads.TIMED_JOBS, unfinished.NAMED),

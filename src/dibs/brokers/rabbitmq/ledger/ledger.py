@@ -9,6 +9,7 @@ import time
 import weakref
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import msgspec
@@ -27,6 +28,7 @@ from dibs.errors import BrokerBusy
 from dibs.ledger.job_info import (
     ENDED,
     Calls,
+    Depth,
     Ending,
     JobCounts,
     JobInfo,
@@ -145,11 +147,13 @@ class RabbitLedger(TableLedger):
         self._on_ask()
         self._follower().refresh(self.on_progress)
 
-    def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
+    def job(self, id: str, *, depth: Depth = "details") -> JobInfo | None:  # noqa: A002 -- the word of the API
         self.refresh()
         follower = self._follower()
         found = follower.ask(
-            lambda connection: queries.job(connection, merges.resolve(connection, [id]).get(id, id), is_index=True)
+            lambda connection: queries.job(
+                connection, merges.resolve(connection, [id]).get(id, id), is_index=True, depth=depth
+            )
         )
         if found is None or found.status in ENDED:
             return found
@@ -159,10 +163,10 @@ class RabbitLedger(TableLedger):
         running = _running(ping)[0].get(found.id)
         return found if running is None else _as_running(found, *running)
 
-    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
+    def find(self, ids: Collection[str], *, depth: Depth = "details") -> dict[str, JobInfo]:
         running, _ = _running(self._replies().ping(self._timeout))
         self.refresh()  # afterwards, so that a job that a worker no longer reports has most likely ended here
-        found = self._follower().ask(lambda connection: _follow_merges(connection, ids, _find))
+        found = self._follower().ask(lambda connection: _follow_merges(connection, ids, partial(_find, depth=depth)))
         return {
             asked: _as_running(job, *running[job.id]) if job.id in running else job for asked, job in found.items()
         }
@@ -424,8 +428,8 @@ def _follow_merges(
     return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
 
 
-def _find(connection: sqlite3.Connection, ids: Collection[str]) -> dict[str, JobInfo]:
-    return {job.id: job for job in queries.find(connection, ids, is_index=True)}
+def _find(connection: sqlite3.Connection, ids: Collection[str], depth: Depth) -> dict[str, JobInfo]:
+    return {job.id: job for job in queries.find(connection, ids, is_index=True, depth=depth)}
 
 
 def _find_oldest(

@@ -37,6 +37,8 @@ _log = logging.getLogger("dibs.rabbitmq")
 _COMPANY, _ENOUGH = 0.02, 32 * 1024
 #: How many bytes of records are kept until they are stored.
 MOST_BYTES = 16 * 1024 * 1024
+#: A record above the first size, as with a large result, enlarges the buffer, by at most the second size in all.
+_LARGE_BYTES, _MOST_EXTRA_BYTES = 1024 * 1024, 256 * 1024 * 1024
 #: How many withdrawn jobs are remembered.
 _MOST_WITHDRAWN = 10_000
 #: Seconds before a failed write is retried.
@@ -107,7 +109,7 @@ class LedgerWriter:
         #: Not sent, or to be sent again.
         self._waiting: deque[LedgerRecord] = deque()
         self._bytes = 0
-        #: The size of the largest `write_all` since the buffer was last empty. The buffer is larger by that much.
+        #: The buffer's room for the largest `write_all` and for large records, since it was last empty.
         self._extra_bytes = 0
         self._lost = 0
         #: The most recently withdrawn jobs. The caller may enqueue them again.
@@ -221,6 +223,8 @@ class LedgerWriter:
         if self._is_missing and not self._has_worked:
             self._pass(record)
             return
+        if len(record.body) > _LARGE_BYTES and self._extra_bytes < _MOST_EXTRA_BYTES:
+            self._extra_bytes += len(record.body)
         most_bytes = MOST_BYTES + self._extra_bytes
         while self._waiting and self._bytes + len(record.body) > most_bytes:
             self._lose(self._waiting.popleft())

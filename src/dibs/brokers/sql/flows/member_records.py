@@ -7,7 +7,7 @@ The transitions import it when they meet the first member of a flow, so programs
 from __future__ import annotations
 
 import json
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -31,7 +31,7 @@ from dibs.model.flows import FLOW, InputEnd, death_detail, finish, membership_of
 from dibs.model.message import Message
 from dibs.outcome import Dead, Done, FannedOut, Outcome
 
-#: The jobs that are filled in and stored together. Each gets its own copy of a result, which may be large.
+#: The most jobs that are filled in and stored together. See `ends_of` for their bytes.
 _RELEASED_AT_ONCE = 200
 
 # Served by the primary key. It inserts nothing, or fails as the insertion of a job with a taken id does.
@@ -137,18 +137,19 @@ class MemberRecords:
         revived = {step.job for step in effects.pending}
         causes = {step.job: cause for step, cause in effects.stalled}
         for start in range(0, len(taken), _RELEASED_AT_ONCE):
-            page = taken[start : start + _RELEASED_AT_ONCE]
-            ends = self.table.ends_of([old.id for old in page if old.id in ready])
-            new = []
-            for old in page:
-                message = pending.restore(rows.to_message(old, old.queue))
-                if old.id in unexpiring:
-                    message = replace(message, expires=None)
-                if old.id in ends:
-                    new.append(self._release(message, ends[old.id]))
-                else:
-                    new.append(self._hold(message, old, causes.get(old.id), is_revived=old.id in revived))
-            yield new
+            page = deque(taken[start : start + _RELEASED_AT_ONCE])
+            for ends in self.table.ends_of([old.id for old in page if old.id in ready]):
+                new = []
+                while page and (page[0].id in ends or page[0].id not in ready):
+                    old = page.popleft()
+                    message = pending.restore(rows.to_message(old, old.queue))
+                    if old.id in unexpiring:
+                        message = replace(message, expires=None)
+                    if old.id in ends:
+                        new.append(self._release(message, ends[old.id]))
+                    else:
+                        new.append(self._hold(message, old, causes.get(old.id), is_revived=old.id in revived))
+                yield new
 
     @staticmethod
     def affected(effects: Effects) -> list[str]:

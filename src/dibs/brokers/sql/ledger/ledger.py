@@ -23,7 +23,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger.reports import TableLedger
 from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import RUNNING
-from dibs.ledger.job_info import Ending, JobInfo, JobSelection, Page
+from dibs.ledger.job_info import Depth, Ending, JobInfo, JobSelection, Page
 from dibs.ledger.journal_pages import JournalPage, PageRequest
 from dibs.ledger.privacy import conceal_worker
 from dibs.ledger.snapshot import WorkerInfo
@@ -62,9 +62,9 @@ class SqlLedger(TableLedger):
         """Do nothing: every read is current."""
 
     @repeatable
-    def job(self, id: str) -> JobInfo | None:  # noqa: A002 -- the word of the API
+    def job(self, id: str, *, depth: Depth = "details") -> JobInfo | None:  # noqa: A002 -- the word of the API
         with self._engine.snapshot() as connection:
-            read = partial(queries.job, connection, prefix=self._prefix, now=self._engine.now())
+            read = partial(queries.job, connection, prefix=self._prefix, now=self._engine.now(), depth=depth)
             found = read(id) or read(merges.resolve(connection, [id])[id])
             if found is None:
                 return None
@@ -75,10 +75,12 @@ class SqlLedger(TableLedger):
             return _completed(connection, [found])[0]
 
     @repeatable
-    def find(self, ids: Collection[str]) -> dict[str, JobInfo]:
+    def find(self, ids: Collection[str], *, depth: Depth = "details") -> dict[str, JobInfo]:
         with self._engine.snapshot() as connection:
             jobs = self._resolve(connection, ids)
-            infos = queries.find(connection, set(jobs.values()), prefix=self._prefix, now=self._engine.now())
+            infos = queries.find(
+                connection, set(jobs.values()), prefix=self._prefix, now=self._engine.now(), depth=depth
+            )
             infos = _completed(connection, infos)
         found = {info.id: info for info in infos}
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}

@@ -15,9 +15,10 @@ from dibs.brokers.sqlite.storage.errors import DiskFull
 from dibs.brokers.sqlite.storage.space import deleting, shrinking
 from dibs.brokers.sqlite.storage.store import Store
 from dibs.brokers.tables import pruning
+from dibs.model.headers import NEEDED
 from dibs.model.message import Delivery, now_ms
 from dibs.model.tracebacks import without_frames
-from dibs.outcome import Dead, Done, Outcome, Released, RetryIn
+from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, bury_needed
 
 _LOG = logging.getLogger("dibs.sqlite")
 
@@ -80,7 +81,7 @@ class Shortage:
                 most = shrinking(record, min(2 * most, len(left)))
             except DiskFull:
                 if not self.forget():
-                    left[0] = (left[0][0], without_result(left[0][1]))
+                    left[0] = (left[0][0], without_result(*left[0]))
                     deleting(self._connection, record, 1)
         self._recorded.clear()
         return lost
@@ -135,8 +136,10 @@ def shorten(outcome: Outcome) -> Outcome:
     return outcome
 
 
-def without_result(outcome: Outcome) -> Outcome:
-    """Return the outcome with a note in place of its result."""
-    if isinstance(outcome, Done) and outcome.result is not None:
-        return replace(outcome, result=None, note=_NO_RESULT)
-    return outcome
+def without_result(delivery: Delivery, outcome: Outcome) -> Outcome:
+    """Return the outcome with a note in place of its result, or a death if another job needs that."""
+    if not isinstance(outcome, Done) or outcome.result is None:
+        return outcome
+    if NEEDED in delivery.message.headers:
+        return bury_needed(f"{_NO_RESULT}.", outcome.run)
+    return replace(outcome, result=None, note=_NO_RESULT)

@@ -125,7 +125,7 @@ class Releases:
                 self._gate.end_member(run.token)
 
     def finish(self, most: int, now: int) -> list[FlowRecord]:
-        """Describe and return the ends of at most `most` fan-outs."""
+        """Describe and return the ends of at most `most` fan-outs, or their releases if `finish` leaves them."""
         if not self._fan_outs:
             return []
         steps = self._table.steps([self._fan_outs.popleft() for _ in range(min(most, len(self._fan_outs)))]).values()
@@ -135,6 +135,8 @@ class Releases:
             if (done := finish(call, self._ends_of(job))) is not None:
                 self._entries.end(job, call, done, now)
                 ends.append(done_record(call, done, now))
+            else:
+                ends += records.enqueued([advance(release(call, self._ends_of(job), now), 1)], now, with_calls=True)
         return ends
 
     def start(self, now: int) -> None:
@@ -269,7 +271,7 @@ class Releases:
         return tokens
 
     def _ends_of(self, job: str) -> Iterable[InputEnd]:
-        return map(end_with_ids, self._table.ends_of([job])[job])
+        return map(end_with_ids, next(self._table.ends_of([job]))[job])
 
     def _pass_to_gate(self, step: Step, token: str, message: Message, now: int) -> None:
         if step.waits and (message.due or 0) <= now:  # the time for which it waits for a worker starts at the release

@@ -23,8 +23,9 @@ from dibs.brokers.rabbitmq.queues.gate_stamp import POSITION
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import MessageTooLarge
 from dibs.model.flows import FLOW, death_detail, membership_of
+from dibs.model.headers import NEEDED
 from dibs.model.message import Message, now_ms
-from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn, Run
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn, Run, bury_needed
 
 #: About the most bytes of ends in one message, unless one alone has more, and those of an end without a result.
 _BATCH_BYTES, _END_BYTES = 128 * 1024, 150
@@ -36,11 +37,14 @@ class LogWrite(Replacement, frozen=True, kw_only=True):
     records: Sequence[FlowRecord]
     #: The new members of a fan-out.
     children: Sequence[Message] = ()
+    #: It counts as too large unless the server also accepts a message of this size.
+    trial_bytes: int = 0
 
     def batch(self, names: Names) -> PublishBatch:
         """Return the batch that publishes them."""
         batch = batch_of([], names)
         batch.add_flow(to_log(records.encode(self.records), names, job_id=self.message.id), self.children)
+        batch.largest_bytes = max(batch.largest_bytes, self.trial_bytes)
         if self.is_new_job:
             batch.flow_records = ledger_records(self.children, [self.message])
         return batch
@@ -57,7 +61,7 @@ def prepare(
     match outcome:
         case Done():
             _add_end(hold, message, done_record(message, outcome, now))
-            return None
+            return _try_size(message, outcome, worker) if NEEDED in message.headers else None
         case Cancelled():
             _add_end(hold, message, records.ended(message, "cancelled", now))
             return None
@@ -128,6 +132,19 @@ def _bury(hold: HeldMessage, message: Message, outcome: Dead, worker: str) -> Re
     return replacement_of(message, outcome, worker)
 
 
+def _try_size(message: Message, outcome: Done, worker: str) -> Replacement | None:
+    """Return a write without records that shows, before the job counts as done, whether its result can travel."""
+    if (size := len(outcome.result or b"")) <= _BATCH_BYTES:
+        return None
+
+    def bury(hold: HeldMessage, _error: MessageTooLarge) -> Replacement:
+        hold.follow_ups = []
+        reason = f"its {size} bytes of JSON exceed the server's max_message_size."
+        return _replace_end(hold, message, bury_needed(reason, outcome.run), worker)
+
+    return LogWrite(message, on_too_large=bury, records=[], trial_bytes=size + _END_BYTES)
+
+
 def _omit_result(message: Message, _hold: HeldMessage, _error: MessageTooLarge) -> Replacement:
     detail = "The result is larger than RabbitMQ's max_message_size."
     return LogWrite(message, records=[records.ended(message, "done", now_ms(), detail=detail)])
@@ -135,7 +152,10 @@ def _omit_result(message: Message, _hold: HeldMessage, _error: MessageTooLarge) 
 
 def _fail(message: Message, run: Run | None, worker: str, hold: HeldMessage, error: MessageTooLarge) -> Replacement:
     """Make a dead letter of a job whose fan-out or retry the server refuses. Another run would not help."""
-    outcome = Dead("failed", f"MessageTooLarge: {error}", run=run)
+    return _replace_end(hold, message, Dead("failed", f"MessageTooLarge: {error}", run=run), worker)
+
+
+def _replace_end(hold: HeldMessage, message: Message, outcome: Dead, worker: str) -> Replacement:
     if hold.entry is not None:
         hold.entry = entries.ended(message, outcome, worker, now_ms())
     return _bury(hold, message, outcome, worker)

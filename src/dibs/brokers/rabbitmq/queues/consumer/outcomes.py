@@ -24,6 +24,8 @@ _log = logging.getLogger("dibs.rabbitmq")
 
 #: Longest message to the ledger, unless one entry alone is longer.
 _RECORD_BYTES = 256 * 1024
+#: No further record is sent while this many bytes of results are in flight. The writer drops what exceeds its buffer.
+_FLIGHT_BYTES = 4 * 1024 * 1024
 #: Seconds between records, and the share of held messages whose outcomes are written without that pause.
 _SPACING, _URGENT = 0.005, 0.25
 #: Seconds after which deliveries are acknowledged without their record's confirm.
@@ -103,7 +105,7 @@ class OutcomeBatcher:
 
     def _flush(self) -> None:
         producer = self._writer = self._producer()
-        self._underway, self._pending = self._pending, {}
+        self._underway, self._pending = _take_flight(self._pending)
         if self._watchdog is None:  # always while it is stuck
             self._watch(0.0 if self._is_stuck else _TIMEOUT)
         for holds, body in _split(list(self._underway)):
@@ -145,6 +147,18 @@ class OutcomeBatcher:
             hold.entry = None
         self._on_recorded(holds)
         self._send_if_due()
+
+
+def _take_flight(pending: dict[HeldMessage, None]) -> tuple[dict[HeldMessage, None], dict[HeldMessage, None]]:
+    """Return the outcomes to send now, and those that must wait for their confirms."""
+    size = 0
+    for count, hold in enumerate(pending):
+        if size > _FLIGHT_BYTES:
+            holds = list(pending)
+            return dict.fromkeys(holds[:count]), dict.fromkeys(holds[count:])
+        if hold.entry is not None and hold.entry.result is not None:
+            size += len(hold.entry.result)
+    return pending, {}
 
 
 def _split(holds: list[HeldMessage]) -> Iterable[tuple[list[HeldMessage], bytes]]:
