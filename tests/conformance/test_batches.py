@@ -22,6 +22,7 @@ from dibs.ledger.tally import MinuteSums
 from dibs.ledger.task_tally import TaskTally
 from dibs.metrics.tally import OutcomeCounters
 from dibs.model.headers import SNOOZES, TAGS
+from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, now_ms
 from dibs.outcome import Cancelled, Dead, Done, RetryIn, Run
 from tests.conformance.asking import a_run, status
@@ -29,8 +30,8 @@ from tests.schedules.stage import on
 from tests.support.grouping import as_done
 from tests.support.waiting import TIMEOUT, job, receive, until
 
-#: The claim of `FREE_JOBS` such bodies exceeds the bound.
-LARGE = b"x" * (claimed_rows.MOST_BYTES // claimed_rows.FREE_JOBS + 1)
+#: The claim of `FEW_JOBS` such bodies exceeds the bound.
+LARGE = b"x" * (claimed_rows.MOST_BYTES // claimed_rows.FEW_JOBS + 1)
 
 
 @pytest.fixture
@@ -365,11 +366,11 @@ def test_a_claim_of_large_jobs_is_cut_and_the_next_one_follows_at_once(world, fi
     broker = world.open()
     consumer = broker.consume(["a"], limit=1000)
     consumer.use_groups()
-    broker.send(sent := [job("a", **fields) for _ in range(claimed_rows.FREE_JOBS + 3)])
+    broker.send(sent := [job("a", **fields) for _ in range(claimed_rows.FEW_JOBS + 3)])
 
     first = consumer.receive(1000)
 
-    assert len(first) == claimed_rows.FREE_JOBS
+    assert len(first) == claimed_rows.FEW_JOBS
     assert consumer.timeout() == 0
     assert [each.message.id for each in [*first, *consumer.receive(1000)]] == [each.id for each in sent]
 
@@ -378,9 +379,32 @@ def test_a_claim_of_large_jobs_is_cut_and_the_next_one_follows_at_once(world, fi
 def test_a_caller_without_groups_gets_all_large_jobs_that_it_asks_for(world):
     broker = world.open()
     consumer = broker.consume(["a"], limit=1000)
-    broker.send(sent := [job("a", LARGE) for _ in range(claimed_rows.FREE_JOBS + 3)])
+    broker.send(sent := [job("a", LARGE) for _ in range(claimed_rows.FEW_JOBS + 3)])
 
     assert [each.message.id for each in consumer.receive(len(sent) - 1)] == [each.id for each in sent[:-1]]
+
+
+@on("sqlite", "postgres")
+@pytest.mark.parametrize("limit", [10, 1000])
+@pytest.mark.parametrize("fields", [{}, {"is_private": True}, {"headers": {KEYS: {"limit": "many", "running": 9}}}])
+def test_a_claim_ends_with_the_job_that_exceeds_the_bound(world, fields, limit):
+    broker, large = world.open(), b"x" * (claimed_rows.MOST_BYTES // 2 + 1)
+    consumer = broker.consume(["a"], limit=1000)
+    consumer.use_groups()
+    broker.send(sent := [job("a", body, **fields) for body in (b"", b"1", large, large, b"2", large)])
+
+    first = consumer.receive(limit)
+
+    assert [each.message.body for each in first] == [each.body for each in sent[:4]]
+    assert [each.message.id for each in receive(consumer, 2)] == [each.id for each in sent[4:]]
+
+
+@on("sqlite", "postgres")
+def test_a_caller_without_groups_gets_few_large_jobs_at_once(world):
+    broker = world.open()
+    broker.send([job("a", b"x" * claimed_rows.MOST_BYTES) for _ in range(4)])
+
+    assert len(broker.consume(["a"], limit=10).receive(4)) == 4
 
 
 @on("sqlite")
@@ -389,9 +413,9 @@ def test_an_exchange_is_cut_too(world):
     consumer = broker.consume(["a"], limit=1000)
     broker.send([job("a")])
     (held,) = receive(consumer, 1)
-    broker.send([job("a", LARGE) for _ in range(claimed_rows.FREE_JOBS + 3)])
+    broker.send([job("a", LARGE) for _ in range(claimed_rows.FEW_JOBS + 3)])
 
-    assert len(consumer.exchange([(held, Done())], 1000)) == claimed_rows.FREE_JOBS
+    assert len(consumer.exchange([(held, Done())], 1000)) == claimed_rows.FEW_JOBS
     assert consumer.timeout() == 0
     assert len(consumer.receive(1000)) == 3
 
@@ -401,9 +425,9 @@ def test_the_claims_from_several_queues_share_the_bound(world):
     broker, queues = world.open(), ["a", "b", "c"]
     consumer = broker.consume(queues, limit=1000)
     consumer.use_groups()
-    broker.send([job(queue, LARGE) for queue in queues for _ in range(claimed_rows.FREE_JOBS // 2)])
+    broker.send([job(queue, LARGE) for queue in queues for _ in range(claimed_rows.FEW_JOBS // 2)])
 
-    assert len(consumer.receive(1000)) == claimed_rows.FREE_JOBS
+    assert len(consumer.receive(1000)) == claimed_rows.FEW_JOBS
     assert consumer.timeout() == 0
 
 
@@ -413,8 +437,8 @@ def test_a_cut_claim_keeps_the_strict_order_of_queues(world):
     consumer = broker.consume(["a", "b"], limit=1000)
     consumer.use_strict_order()
     consumer.use_groups()
-    broker.send([job("b"), *(job("a", LARGE) for _ in range(claimed_rows.FREE_JOBS + 1))])
+    broker.send([job("b"), *(job("a", LARGE) for _ in range(claimed_rows.FEW_JOBS + 1))])
 
-    got = receive(consumer, claimed_rows.FREE_JOBS + 2)
+    got = receive(consumer, claimed_rows.FEW_JOBS + 2)
 
     assert got[-1].message.queue == "b"

@@ -52,6 +52,8 @@ if TYPE_CHECKING:
     from dibs.model.start_marks import MarkAnswer
     from dibs.schedules.registrations import Registration
 
+#: Beyond its free slots, a worker fetches no further job once it has this many bytes of jobs that wait.
+PREFETCH_BYTES = 4 * 1024 * 1024
 #: Seconds that `DrainCheck` may block: less than a delivery may wait to be received.
 _QUICK_ANSWER = 0.02
 
@@ -520,6 +522,13 @@ class Consumer(Protocol):
         """
         ...
 
+    def set_slots(self, count: int) -> None:
+        """Say how many jobs the worker runs at a time. Only beyond them may a server's deliveries be refused.
+
+        Held by `tests/features/test_large_jobs.py`.
+        """
+        ...
+
     def run_in_background(self) -> None:
         """Stop waiting for a distant server: `receive` and `settle` then only pass requests on.
 
@@ -546,7 +555,7 @@ class Consumer(Protocol):
     def receive(self, limit: int) -> Sequence[Delivery]:
         """Return a batch of at most `limit` deliveries, possibly none, without blocking.
 
-        After `use_groups`, a batch of large jobs may be shorter although more are ready. `timeout` is then 0.
+        After `use_groups`, a batch may end at `PREFETCH_BYTES` although more are ready. `timeout` is then 0.
 
         `fileno` then stays unreadable until something changes, so the caller calls again whenever a slot becomes
         free. With `limit=0`, this only does maintenance, such as requeueing the jobs of a dead worker.

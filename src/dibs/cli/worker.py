@@ -108,6 +108,12 @@ def configure(parser: Parser) -> None:
         "-p", "--processes", type=int, metavar="N", help="executors, up to 10,000 (default: one per available CPU)"
     )
     parser.add_argument(
+        "--max-processes",
+        type=int,
+        metavar="N",
+        help="never more than N executors at once; without it, replacements and crashes can exceed -p",
+    )
+    parser.add_argument(
         "--preload", action="store_true", help="import the app once and fork the executors from it (Linux only)"
     )
     parser.add_argument("--burst", action="store_true", help="exit when no job is ready")
@@ -154,6 +160,7 @@ def run(options: argparse.Namespace) -> int:
         queue_order=options.queue_order,
         slots=options.slots,
         processes=options.processes,
+        max_processes=options.max_processes,
         is_burst=options.burst,
         max_idle=options.max_idle,
         grace=options.grace,

@@ -41,8 +41,10 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     queue_order: str = "turns"
     #: The number of jobs that an executor runs concurrently.
     slots: int = 1
-    #: The number of executors. If None, one per CPU that this process may use.
+    #: The number of executors. If None, one per CPU that this process may use, up to `max_processes`.
     processes: int | None = None
+    #: The most executors that are alive at once, with replacements and those for suspects. None means no limit.
+    max_processes: int | None = None
     #: Exit when no job is ready.
     is_burst: bool = False
     #: Exit after this many seconds without a job. None means never.
@@ -69,6 +71,7 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         self._check_queues()
         self._check_max_idle()
+        self._check_max_processes()
         if self.slots < 1:
             raise BadOption(f"-c {self.slots}: an executor needs at least 1 slot.")
         if self.processes is not None and self.processes < 1:
@@ -108,6 +111,14 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
         if self.is_burst:
             raise BadOption("--max-idle cannot be combined with --burst, which exits as soon as no job is ready.")
 
+    def _check_max_processes(self) -> None:
+        if (most := self.max_processes) is None:
+            return
+        if most < 1:
+            raise BadOption(f"--max-processes {most}: a worker needs at least 1 executor.")
+        if self.processes is not None and self.processes > most:
+            raise BadOption(f"-p {self.processes} is more than --max-processes {most}. Lower -p, or omit it.")
+
     def _check_system(self) -> None:
         if self.max_memory is not None and not reports_memory():
             raise BadOption("--max-memory: this system does not report how much memory a process uses (no /proc).")
@@ -117,4 +128,4 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def executors(self) -> int:
         """The number of executors to start."""
-        return self.processes or usable_cpus()
+        return self.processes or min(usable_cpus(), self.max_processes or _MOST_EXECUTORS)

@@ -207,7 +207,7 @@ def test_after_a_flush_nothing_is_claimed_until_the_next_receive(postgres_world)
 def test_after_a_claim_of_large_bodies_the_thread_waits_for_the_callers_new_limit(
     postgres_world, monkeypatch, queues
 ):
-    monkeypatch.setattr(claimed_rows, "FREE_JOBS", 4)
+    monkeypatch.setattr(claimed_rows, "FEW_JOBS", 4)
     monkeypatch.setattr(claimed_rows, "MOST_BYTES", 1000)
     postgres_world.open().send([job(queue, b"x" * 1000) for queue in queues for _ in range(20)])
     consumer = postgres_world.open().consume(list(queues), limit=BATCH)
@@ -218,8 +218,8 @@ def test_after_a_claim_of_large_bodies_the_thread_waits_for_the_callers_new_limi
     for _ in range(2):
         consumer._mailbox.wait(consumer._mailbox.post(), TIMEOUT)
 
-    assert len(got) == 4
-    assert postgres_world.sql("SELECT count(*) FROM dibs.dibs_states WHERE state = 2") == [(4,)]
+    assert len(got) == 2
+    assert postgres_world.sql("SELECT count(*) FROM dibs.dibs_states WHERE state = 2") == [(2,)]
     assert consumer.timeout() == 0
     assert len(receive(consumer, 10)) == 10
 

@@ -67,7 +67,7 @@ def test_many_jobs_get_the_deliveries_and_the_rows_that_the_released_functions_g
         return [each.message for each in held], stored
 
     by_columns = live()
-    monkeypatch.setattr(claimed_rows, "FREE_JOBS", BATCH)
+    monkeypatch.setattr(claimed_rows, "FEW_JOBS", BATCH)
     monkeypatch.setattr(job_table, "_MANY_OUTCOMES", BATCH + 1)
 
     assert len(by_columns[0]) == BATCH
@@ -137,12 +137,13 @@ def test_a_large_claim_passes_over_the_jobs_that_another_is_taking(new_clerk):
     ],
     ids=["body", "body apart", "body in its own group", "headers", "error"],
 )
-def test_a_claim_stops_at_its_bound_in_bytes_across_priorities(postgres_world, new_clerk, monkeypatch, large):
-    monkeypatch.setattr(claimed_rows, "FREE_JOBS", 4)
+@pytest.mark.parametrize("few", [4, BATCH], ids=["as groups", "as rows"])
+def test_a_claim_stops_at_its_bound_in_bytes_across_priorities(postgres_world, new_clerk, monkeypatch, large, few):
+    monkeypatch.setattr(claimed_rows, "FEW_JOBS", few)
     monkeypatch.setattr(claimed_rows, "MOST_BYTES", 55_000)
     clerk = new_clerk()
     clerk.send(sent := [each for priority in (9, 8, 7) for each in messages(3, priority=priority, **large)])
-    count = 4 if len(sent[0].body) > 10_000 else 6
+    count = 55_000 // max(10_000, len(sent[0].body)) + 1
 
     with clerk.changing() as changing:
         got = changing.claim("q", clerk.id << 40, BATCH)

@@ -17,6 +17,8 @@ from dibs.worker.options import WorkerOptions
         ({"slots": 0}, "-c 0"),
         ({"slots": -1}, "-c -1"),
         ({"processes": 0}, "-p 0"),
+        ({"max_processes": 0}, "--max-processes 0"),
+        ({"processes": 2, "max_processes": 1}, "-p 2 is more than --max-processes 1"),
         ({"grace": -1.0}, "--grace -1.0"),
         ({"grace": float("inf")}, "--grace inf"),
         ({"grace": float("nan")}, "--grace nan"),
@@ -40,4 +42,5 @@ def test_an_option_out_of_bounds_is_named_as_it_was_typed(option: dict[str, Any]
 def test_the_number_of_executors_is_what_was_said_else_the_usable_cpus() -> None:
     assert WorkerOptions(app="shop:app", processes=7).executors == 7
     assert WorkerOptions(app="shop:app").executors == usable_cpus()
+    assert [WorkerOptions(app="a", max_processes=most).executors for most in (1, 9999)] == [1, usable_cpus()]
     assert WorkerOptions(app="shop:app", grace=0).grace == 0

@@ -58,8 +58,8 @@ class FakeExecutor:
         return [delivery.message.id for delivery in self.running.values()]
 
 
-def make(slots: int, executors: int) -> tuple[Slots, list[FakeExecutor]]:
-    made = Slots(slots, executors)
+def make(slots: int, executors: int, most: int | None = None) -> tuple[Slots, list[FakeExecutor]]:
+    made = Slots(slots, executors, most)
     fakes = [FakeExecutor(slots) for _ in range(executors)]
     made.executors.extend(cast("list[ExecutorHandle]", fakes))
     return made, fakes
@@ -636,3 +636,50 @@ def test_a_suspect_with_steps_goes_back_to_the_broker_which_first_stores_them():
         True,
         {STEPS: counted},
     )
+
+
+@pytest.mark.parametrize("fields", [{"crashes": 1}, {"is_suspect": True}], ids=str)
+def test_a_full_worker_drains_its_least_busy_executor_for_a_suspect(fields):
+    slots, (first, second) = make(4, 2, most=2)
+    slots.assign([delivery(name) for name in "abc"])
+
+    assert slots.assign([delivery("suspect", **fields)]) == []
+    slots.drain_for_suspects()
+    assert slots.free == 2
+    slots.assign([delivery("d")])
+    finish(slots, second, "b")
+
+    assert (first.ids, second.ids) == (["a", "c", "d"], ["suspect"])
+    finish(slots, second, "suspect")
+    assert (slots.is_steady, slots.free) == (True, 5)
+
+
+def test_an_executor_stops_draining_when_its_suspect_is_cancelled():
+    slots, _ = make(4, 1, most=1)
+    slots.assign([delivery("long"), delivery("suspect", crashes=1)])
+    slots.drain_for_suspects()
+
+    slots.take_suspects({"suspect"})
+    assert not slots.is_steady
+    slots.drain_for_suspects()
+
+    assert (slots.is_steady, slots.free) == (True, 3)
+
+
+def test_with_a_bound_no_executor_is_kept_free_for_a_postponed_suspect():
+    slots, _ = make(4, 1, most=1)
+
+    ended = slots.assign([delivery(name, is_suspect=True) for name in "ab"])
+
+    assert [each.message.id for each, _ in ended] == ["b"]
+    finish(slots, slots.executors[0], "a")
+    assert slots.free == 4
+
+
+def test_a_full_worker_retires_one_worn_executor_at_a_time():
+    slots, executors = make(4, 2, most=2)
+    slots.assign([delivery(name) for name in "ab"])
+    for executor in executors:
+        executor.lifecycle.wear_out("a test")
+
+    assert [slots.retire(), slots.retire()] == [executors[:1], []]

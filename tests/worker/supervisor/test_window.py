@@ -189,3 +189,12 @@ def test_prefetched_jobs_are_stale_if_the_jobs_before_them_have_become_slower():
 
 def test_rabbitmq_gets_a_narrower_window_because_it_delivers_any_number_of_bytes():
     assert [most_held(url) for url in ("sqlite:///a.db", "postgresql:///a", "amqp://a")] == [1024, 1024, 256]
+
+
+def test_large_jobs_narrow_the_window_but_leave_the_slots():
+    window = PrefetchWindow(3)
+    window.size, window.most_bytes = 500, 1000
+
+    assert [window.fitting(10, held_bytes) for held_bytes in (0, 10, 1000, 20_000)] == [500, 500, 13, 3]
+    window.note_sizes(2, 4000)
+    assert window.fitting(0, 0) == 3

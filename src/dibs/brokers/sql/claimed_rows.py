@@ -14,6 +14,7 @@ from msgspec.structs import astuple, replace
 
 from dibs.brokers import batches
 from dibs.brokers.batches import Columns, Group, join
+from dibs.brokers.contract import PREFETCH_BYTES
 from dibs.brokers.sql.rows import ClaimedRow, read_object
 from dibs.brokers.tables.schema import LAST_MS, read_time
 from dibs.brokers.tables.states import PENDING, STALLED
@@ -22,9 +23,10 @@ from dibs.model.headers import CHECKPOINT, FLOW, SCHEDULE, SNOOZES, STARTED
 from dibs.model.keys import KEYS
 from dibs.model.message import Delivery, Message
 
-#: A claim can always take `FREE_JOBS` jobs. Once its bodies, headers and errors exceed `MOST_BYTES`, it takes fewer
-#: than that many more.
-FREE_JOBS, MOST_BYTES = 64, 4 * 1024 * 1024
+#: Once the bodies, headers and errors of a claim exceed this, it takes no further large job.
+MOST_BYTES = PREFETCH_BYTES
+#: So many jobs are cheaper as rows than as groups, and need no bound if their bodies are small.
+FEW_JOBS = 64
 
 #: A job with one of these is a delivery of its own: its start, its end or its statistics need more than columns.
 _UNGROUPED_HEADERS = frozenset((KEYS, FLOW, SCHEDULE, CHECKPOINT, SNOOZES, STARTED))

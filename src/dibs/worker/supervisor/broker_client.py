@@ -143,6 +143,11 @@ class BrokerClient:
             own = connect(address, namespace=ready.namespace, may_declare=ready.may_declare, may_create=False)
             self._pruner = DeadPruner(own, self.queues, ready.keep_dead, is_burst=options.is_burst)
 
+    def set_slots(self, count: int) -> None:
+        """See `Consumer.set_slots`."""
+        if self._consumer is not None:
+            self._consumer.set_slots(count)
+
     def on_frame(self, frame: Revised | TasksLoaded) -> None:
         """Accept an executor's revised jobs, or the tasks that it has loaded after its start."""
         if isinstance(frame, TasksLoaded):

@@ -3,10 +3,12 @@
 Prefetching makes short jobs fast, because the next job is already there when one ends. It must not delay jobs
 (guarantee P5, fair dispatch). The window therefore grows only after a series of jobs that end in quick succession,
 never exceeds what the executor finishes in `AHEAD` seconds at its recent speed, and is reset by the first long job.
+Large jobs narrow it further.
 """
 
 from __future__ import annotations
 
+from dibs.brokers.contract import PREFETCH_BYTES
 from dibs.brokers.url import scheme_of
 
 #: The seconds of work that may be prefetched.
@@ -45,6 +47,10 @@ class PrefetchWindow:
         self.size = slots
         #: See `most_held`.
         self.most = MOST
+        #: Its share of `PREFETCH_BYTES`.
+        self.most_bytes = PREFETCH_BYTES
+        #: The mean size of the jobs that the executor held when it last got some.
+        self._job_bytes = 0
         self._slots = slots
         self._streak = 0
         self._mean_gap = _FIRST_GAP
@@ -57,6 +63,15 @@ class PrefetchWindow:
         self._assigned = now
         if has_free_slot:
             self.progress = now
+
+    def note_sizes(self, held: int, held_bytes: int) -> None:
+        """Record what the executor holds after jobs were assigned."""
+        self._job_bytes = held_bytes // (held or 1)
+
+    def fitting(self, held: int, held_bytes: int) -> int:
+        """Return `size`, or less if so many prefetched jobs like the present ones would exceed `most_bytes`."""
+        job_bytes = held_bytes // held if held else self._job_bytes
+        return min(self.size, self._slots + self.most_bytes // job_bytes) if job_bytes else self.size
 
     def advance(self, now: float, ends: int = 1) -> None:
         """Record that jobs ended. Double the window while jobs are short enough, and reset it after a long job.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import math
 import time
 from collections import deque
 from collections.abc import Collection, Sequence
@@ -36,9 +37,11 @@ _PIECES, _FEW = 2, 32
 class Slots:
     """The executors' capacity. This class only makes decisions."""
 
-    def __init__(self, slots: int, executors: int) -> None:
+    def __init__(self, slots: int, executors: int, most: int | None = None) -> None:
+        """`most` is `--max-processes`."""
         self._slots = slots
         self._wanted = executors
+        self._most = most
         #: How many executors must be retired even though they are busy.
         self._surplus = 0
         self._numbers = itertools.count(1)
@@ -72,6 +75,10 @@ class Slots:
     def _working(self) -> list[ExecutorHandle]:
         return [each for each in self.executors if each.lifecycle.is_ready and not each.lifecycle.is_retired]
 
+    @property
+    def _ordinary(self) -> list[ExecutorHandle]:
+        return [each for each in self._working if not each.lifecycle.is_quarantine]
+
     def forget_start_error(self) -> None:
         """Forget it if no executor is missing, so that a later replacement does not count as failing."""
         if not self.failing:
@@ -79,7 +86,7 @@ class Slots:
 
     def resize(self, change: int) -> bool:
         """Add or remove one executor, and return whether that is possible."""
-        if self._wanted + change < 1:
+        if not 1 <= self._wanted + change <= (self._most or math.inf):
             return False
         self._wanted += change
         self._surplus = max(0, self._surplus - change)
@@ -110,10 +117,16 @@ class Slots:
     def is_steady(self) -> bool:
         """Whether no executor must be started or stopped, and no suspect is held or expected."""
         for executor in self.executors:
-            if executor.lifecycle.is_retired or executor.lifecycle.is_quarantine or executor.lifecycle.worn_by:
+            lifecycle = executor.lifecycle
+            if lifecycle.is_retired or lifecycle.is_quarantine or lifecycle.worn_by or lifecycle.is_draining:
                 return False
         is_complete = len(self.executors) == self._wanted
         return is_complete and not self._suspects and time.monotonic() >= self._kept_until
+
+    @property
+    def is_full(self) -> bool:
+        """Whether no executor may be started before another has exited."""
+        return self._most is not None and len(self.executors) >= self._most
 
     @property
     def has_executor(self) -> bool:
@@ -220,16 +233,25 @@ class Slots:
                 executor.start(self._numbers, join(*share))
 
     def _keep_free(self, suspect: Delivery) -> None:
-        """Keep an executor free until a requeued suspect is back, which its rate may delay."""
-        self._kept_until = max(self._kept_until, time.monotonic() + KEPT_FREE + rate_interval(suspect))
+        """Keep an executor free until a requeued suspect is back, which its rate may delay.
+
+        With `--max-processes`, it might be the only one, and the worker would then receive nothing.
+        """
+        if self._most is None:
+            self._kept_until = max(self._kept_until, time.monotonic() + KEPT_FREE + rate_interval(suspect))
 
     def _start_alone(self, delivery: Delivery) -> bool:
-        """Start a marked suspect in an empty executor, if there is one and no other marked suspect is held."""
+        """Start a marked suspect in an empty executor, if there is one and no other marked suspect is held.
+
+        With `--max-processes`, none is kept free, so the suspect waits here for one.
+        """
         if any(held.message.is_suspect for held in self.running):
             return False
         empty = [executor for executor in self._working if not executor.running]
         if not empty:
-            return False
+            if self._most is not None:
+                self._suspects.append(delivery)
+            return self._most is not None
         executor = max(empty, key=lambda executor: executor.lifecycle.is_quarantine)
         executor.lifecycle.set_quarantine(is_on=True)
         executor.start(self._numbers, [delivery])
@@ -335,22 +357,30 @@ class Slots:
             elif executor.lifecycle.is_ready:
                 executor.start(self._numbers, [self._suspects.popleft()])
         while self._suspects and self.lacks_quarantine:
-            empty = next(
-                (executor for executor in self.executors if _is_open(executor) and not executor.running), None
-            )
-            if empty is None:
+            if (empty := next((executor for executor in self._ordinary if not executor.running), None)) is None:
                 return
             empty.lifecycle.set_quarantine(is_on=True)
             empty.start(self._numbers, [self._suspects.popleft()])
+
+    def drain_for_suspects(self) -> None:
+        """In a full worker, let the least busy executor become empty while suspects wait and have none."""
+        has_one = any(executor.lifecycle.is_quarantine for executor in self.executors)
+        candidates = self._ordinary if self._suspects and self.is_full and not has_one else []
+        chosen = min(candidates, key=lambda each: (not each.lifecycle.is_draining, len(each.running)), default=None)
+        for executor in self.executors:
+            executor.lifecycle.set_draining(is_on=executor is chosen)
 
     def retire(self) -> list[ExecutorHandle]:
         """Retire and return the surplus executors: worn ones first, then idle ones.
 
         Busy executors stay until they are idle. But if the worker was resized down, the least busy ones are retired.
+        In a full worker, one worn executor at a time must go before its replacement can start.
         """
-        ready = [executor for executor in self.executors if _is_open(executor)]
+        ready = self._ordinary
         surplus = len(ready) - self._wanted
         worn = [executor for executor in ready if executor.lifecycle.worn_by]
+        if worn and self.is_full and len(self._working) == len(self.executors):
+            surplus = max(1, surplus)
         idle = [executor for executor in ready if not executor.lifecycle.worn_by and not executor.running]
         chosen = worn + idle
         if self._surplus:
@@ -364,4 +394,5 @@ class Slots:
 
 
 def _is_open(executor: ExecutorHandle) -> bool:
-    return executor.lifecycle.is_ready and not executor.lifecycle.is_quarantine and not executor.lifecycle.is_retired
+    lifecycle = executor.lifecycle
+    return lifecycle.is_ready and not (lifecycle.is_quarantine or lifecycle.is_retired or lifecycle.is_draining)

@@ -22,6 +22,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from dibs.brokers.batches import with_outcomes
+from dibs.brokers.contract import PREFETCH_BYTES
 from dibs.brokers.rates import as_unstarted
 from dibs.brokers.url import read, scheme_of
 from dibs.errors import AppNotFound, DibsError
@@ -129,7 +130,7 @@ class Supervisor:
         self._report_import = on_import
         self._report_ready = on_ready
         self._selector = selectors.DefaultSelector()
-        self._slots = Slots(options.slots, options.executors)
+        self._slots = Slots(options.slots, options.executors, options.max_processes)
         self._client = BrokerClient(self._selector)
         self._starts = SlowStarts()
         self._template = TemplateHandle(self._selector, self._on_frame, self._starts) if options.preloads else None
@@ -553,6 +554,7 @@ class Supervisor:
             self._spawn()
         for executor in self._slots.retire():
             self._recall(executor)
+        self._slots.drain_for_suspects()
         for executor in self._slots.executors:
             if self._client.reconciling is not None and self._client.reconciling.waits_for(executor):
                 continue
@@ -564,13 +566,16 @@ class Supervisor:
         """Add or remove executors as signals requested."""
         for change in self._signals.take_changes():
             if self._slots.resize(change):
+                self._client.set_slots(self._slots.total)
                 log.info("slots changed slots=%d", self._slots.total)
+            elif change > 0:
+                log.warning("--max-processes allows no further executor slots=%d", self._slots.total)
             else:
                 log.warning("the last executor stays; to stop the worker send SIGTERM slots=%d", self._slots.total)
 
     def _may_spawn(self) -> bool:
         """Return whether an executor may be started now. More imports than CPUs would delay the first job."""
-        if self._spawn_pause.is_on:
+        if self._spawn_pause.is_on or self._slots.is_full:
             return False
         if self._template is not None:
             return self._template.may_ask(is_worker_ready=self._client.is_connected)
@@ -626,6 +631,7 @@ class Supervisor:
                 self._fail(error)
                 return
         executor.window.most = most_held(ready.url)
+        executor.window.most_bytes = PREFETCH_BYTES // self._options.executors
         if descriptors := self._client.descriptors:
             executor.process.keep_open(descriptors)
         if self._client.reconciling is not None:
@@ -642,6 +648,7 @@ class Supervisor:
             self._client.connect(address, ready, options)
         if scheme_of(ready.url).is_file:  # later executors must use the same file
             self._url = ready.url
+        self._client.set_slots(self._slots.total)
         self._slots.returns = self._client.returns
         self._slots.has_atomic_settle = self._client.has_atomic_settle
         if self._health is not None:

@@ -436,7 +436,7 @@ def test_bodies_are_not_kept_as_objects_and_a_step_loads_only_some(server):
     server.run()
 
     assert sum(trace.size for trace in kept.traces) < 2 * 1024**2
-    assert [len(order.jobs) for order in worker.orders if order.jobs] == [8, 8, 4]
+    assert [len(order.jobs) for order in worker.orders if order.jobs] == [5, 5, 5, 5]
 
 
 @pytest.mark.parametrize(("channel_max", "largest"), [(2047, 500), (106, 1995)])

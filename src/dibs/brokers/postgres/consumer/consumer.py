@@ -79,6 +79,9 @@ class PostgresConsumer:
     def use_groups(self) -> None:
         self._uses_groups = True
 
+    def set_slots(self, count: int) -> None:
+        """Do nothing: a claim that is cut loses nothing."""
+
     def run_in_background(self) -> None:
         self._mailbox.is_in_background = True
 

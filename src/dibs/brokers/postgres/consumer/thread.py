@@ -26,7 +26,7 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost, Refused
 from dibs.brokers.postgres.wakeups import Polling
 from dibs.brokers.rates import as_unstarted
-from dibs.brokers.sql.claimed_rows import FREE_JOBS
+from dibs.brokers.sql.claimed_rows import FEW_JOBS
 from dibs.brokers.sql.schedules.scheduler import SqlScheduler
 from dibs.brokers.sql.split_batch import SplitBatch, split
 from dibs.brokers.sql.workers import Receipt
@@ -270,7 +270,7 @@ class ConsumerThread:
             self._read_poll(poll)
             return
         # A larger claim costs the server more, even for one job. If this one is full, the next turn claims the rest.
-        claimer.send_claims(min(room, FREE_JOBS if self._has_drained and not is_backlog else _LARGEST_CLAIM))
+        claimer.send_claims(min(room, FEW_JOBS if self._has_drained and not is_backlog else _LARGEST_CLAIM))
         poll = claimer.send_poll() if may_poll and claimer.is_poll_due else None
         goes_ahead = is_backlog and bool(self._requests.outcomes)
         if goes_ahead:

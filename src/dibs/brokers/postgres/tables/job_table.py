@@ -75,8 +75,8 @@ SELECT queue, has_ready, due, bookmark, dibs_gate_news_1(queue, (CAST(?3 AS text
        {pause_table.ANY}, age(CAST(pg_snapshot_xmin(pg_current_snapshot()) AS xid)) <= 0
 FROM dibs_peek_1(?1, ?2)
 """
-_CLAIM = "SELECT * FROM dibs_claim_1(?, ?, ?, ?, ?)"
-_CLAIM_MANY = "SELECT * FROM dibs_claim_2(?, ?, ?, ?, ?, ?, ?)"
+_CLAIM = "SELECT * FROM dibs_claim_3(?, ?, ?, ?, ?, ?)"
+_CLAIM_MANY = "SELECT * FROM dibs_claim_2(?, ?, ?, ?, ?, 1, ?)"
 _TAKE_PENDING = f"SELECT * FROM dibs_take_pending_1(?, '{{{STALLED}, {PENDING}}}')"
 _SETTLE = "SELECT dibs_settle_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _SETTLE_MANY = "SELECT dibs_settle_2(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
@@ -258,9 +258,10 @@ class _Claim(NamedTuple):
 
 class _Sent(NamedTuple):
     cursor: Cursor
-    #: The claim's share of `claimed_rows.MOST_BYTES`. None: it is too small to need one, and returns a row for each
-    #: job.
-    most_bytes: int | None
+    #: The claim's share of `claimed_rows.MOST_BYTES`.
+    most_bytes: int
+    #: It returns a row for each job, and no groups.
+    is_few: bool
 
 
 class PostgresJobTable(JobTable):
@@ -360,29 +361,26 @@ class PostgresJobTable(JobTable):
             among: the number of claims that are sent together. They share the bound in bytes.
         """
         self._expire_bookmarks()
-        values = queue, limit, receipt, self.now(), self._bookmarks.get(queue)
-        free_jobs, most_bytes = -(-claimed_rows.FREE_JOBS // among), claimed_rows.MOST_BYTES // among
-        if limit <= free_jobs:
-            sent = _Sent(connection.execute(_CLAIM, values), None)
-        else:
-            sent = _Sent(connection.execute(_CLAIM_MANY, (*values, free_jobs, most_bytes)), most_bytes)
-        self._sent[_Claim(queue, receipt, limit)] = sent
+        most_bytes, is_few = claimed_rows.MOST_BYTES // among, limit <= -(-claimed_rows.FEW_JOBS // among)
+        values = queue, limit, receipt, self.now(), self._bookmarks.get(queue), most_bytes
+        cursor = connection.execute(_CLAIM if is_few else _CLAIM_MANY, values)
+        self._sent[_Claim(queue, receipt, limit)] = _Sent(cursor, most_bytes, is_few)
 
     def claim(self, connection: Connection, queue: str, receipt: int, limit: int) -> claimed_rows.Claim:
         """See `JobTable.claim`. It needs no transaction. A worker without a row gets SQLSTATE P0002."""
         if (claim := _Claim(queue, receipt, limit)) not in self._sent:
             self.claim_next(connection, *claim)
-        cursor, most_bytes = self._sent.pop(claim)
+        cursor, most_bytes, is_few = self._sent.pop(claim)
         *found, last = cursor.fetchall()
-        if most_bytes is None:
-            self._bookmarks[queue], self.has_pauses = last[:2]
-            groups, is_cut = claimed_rows.to_groups(starmap(rows.ClaimedRow, found)), False
+        if is_few:
+            self._bookmarks[queue], self.has_pauses, total_bytes = last[:3]
+            groups = claimed_rows.to_groups(starmap(rows.ClaimedRow, found))
         else:
             total_bytes, self._bookmarks[queue], self.has_pauses = last[-3:]
-            groups, is_cut = [claimed_rows.ClaimedGroup(*row[:-3]) for row in found], total_bytes > most_bytes
+            groups = [claimed_rows.ClaimedGroup(*row[:-3]) for row in found]
         if skew := self.skew:
             groups = [claimed_rows.shift(group, -skew) for group in groups]
-        return claimed_rows.Claim(groups, is_cut)
+        return claimed_rows.Claim(groups, total_bytes > most_bytes)
 
     def restart(self, connection: Connection, receipt: Receipt, started: int) -> None:
         connection.execute(_RESTART, (started + self.skew, *receipt))

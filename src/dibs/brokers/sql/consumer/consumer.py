@@ -15,7 +15,7 @@ from operator import itemgetter
 
 from dibs.brokers.faults import Faults, OutOfSpace, Rejected
 from dibs.brokers.sql import cancel_requests
-from dibs.brokers.sql.claimed_rows import FREE_JOBS
+from dibs.brokers.sql.claimed_rows import FEW_JOBS
 from dibs.brokers.sql.consumer.claim import Claimer
 from dibs.brokers.sql.consumer.pruner import Pruner
 from dibs.brokers.sql.consumer.rejections import Rejections
@@ -28,7 +28,7 @@ from dibs.brokers.sql.split_batch import NO_OUTCOMES, Settled, SplitBatch, split
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, Receipt, own_name
 from dibs.errors import BrokerBusy, BrokerError, DibsError, ReceiptLost
-from dibs.ledger.job_info import Note, StepNote
+from dibs.ledger.job_info import BODY_BYTES, Note, StepNote
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model import message
 from dibs.model.headers import CHECKPOINT
@@ -91,6 +91,9 @@ class SqlConsumer:
 
     def use_groups(self) -> None:
         self._uses_groups = True
+
+    def set_slots(self, count: int) -> None:
+        """Do nothing: a claim that is cut loses nothing."""
 
     def run_in_background(self) -> None:
         """Do nothing: the database is on this machine."""
@@ -360,7 +363,9 @@ def receive_whole(receive: Callable[[int], Sequence[Delivery]], limit: int) -> l
     """Return a list that the bound in bytes has not cut, for a caller that has not called `use_groups`."""
     got = list(last := receive(limit))
     with suppress(BrokerError):  # the caller must get the jobs that are claimed
-        while len(last) >= FREE_JOBS and len(got) < limit:
+        while len(got) < limit and (
+            len(last) >= FEW_JOBS or any(len(each.message.body) > BODY_BYTES for each in last)
+        ):
             got += (last := receive(limit - len(got)))
     return got
 

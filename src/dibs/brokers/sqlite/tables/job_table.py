@@ -6,7 +6,7 @@ from __future__ import annotations
 import json
 import re
 import sqlite3
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, groupby, repeat, starmap
 from operator import itemgetter
 from typing import Any, cast
@@ -66,14 +66,19 @@ _IS_USUAL = " AND ".join(
     f"{name} ISNULL" if value is None else f"{name} = {value!r}"
     for name, value in zip(claimed_rows.SHARED, _USUAL, strict=True)
 )
-#: The result columns for `read_claim`. The first has the shared values as JSON, or is NULL for the usual ones.
+_SMALL_BODY = f"iif(length(body) BETWEEN 1 AND {BODY_BYTES}, body, NULL)"
+#: The result columns for `read_claim`. The first has the shared values as JSON, or is NULL for the usual ones. A body
+#: that may be large is NULL.
 CLAIMED = (
     f"iif({_IS_USUAL}, NULL, json_array({', '.join(claimed_rows.SHARED)})), "
-    f"{select_list(claimed_rows.OWN, body=BODY)}"
+    f"{select_list(claimed_rows.OWN, body=_SMALL_BODY)}"
 )
 _shared = itemgetter(0)
 #: The columns that can be large. The shared ones include the error.
-_sized = itemgetter(0, 1 + claimed_rows.OWN.index("body"), 1 + claimed_rows.OWN.index("headers"))
+_BODY_PLACE = 1 + claimed_rows.OWN.index("body")
+_sized, _body = itemgetter(0, _BODY_PLACE, 1 + claimed_rows.OWN.index("headers")), itemgetter(_BODY_PLACE)
+# Served by the primary keys.
+_BODY_OF = f"SELECT {BODY} FROM dibs_jobs WHERE seq = ?"
 _ESCAPE = re.compile(r"\\.")
 # Served by dibs_ready, in its order. It checks for a pause again, because one may have begun since `PEEK`.
 _READY = f"""
@@ -416,26 +421,29 @@ def read_claim(connection: Connection, statement: str, values: Sequence[object],
     driver: Any = connection
     lenient, driver.text_factory = driver.text_factory, str
     try:
-        return _to_claim(connection.execute(statement, values), most_bytes)
+        return _to_claim(connection, connection.execute(statement, values), most_bytes)
     except sqlite3.OperationalError as error:
         if hasattr(error, "sqlite_errorcode"):  # from SQLite, not from the decoding
             raise
     finally:
         driver.text_factory = lenient
-    return _to_claim(connection.execute(statement, values), most_bytes)
+    return _to_claim(connection, connection.execute(statement, values), most_bytes)
 
 
-def _to_claim(cursor: Any, most_bytes: int) -> Claim:
+def _to_claim(connection: Connection, cursor: Any, most_bytes: int) -> Claim:
     found: dict[str | None, list[Any]] = {}
     size = 0
     try:
         while size <= most_bytes:
-            rows = cursor.fetchmany(claimed_rows.FREE_JOBS)
+            rows = cursor.fetchmany(claimed_rows.FEW_JOBS)
+            if has_large := None in map(_body, rows):
+                rows = list(_with_bodies(connection, rows, most_bytes - size))
             for shared, alike in groupby(rows, _shared):
                 found.setdefault(shared, []).extend(alike)
-            if len(rows) < claimed_rows.FREE_JOBS:
+            if has_large or len(rows) == claimed_rows.FEW_JOBS:
+                size += sum(map(len, filter(None, chain.from_iterable(map(_sized, rows)))))
+            if len(rows) < claimed_rows.FEW_JOBS:
                 break
-            size += sum(map(len, filter(None, chain.from_iterable(map(_sized, rows)))))
     finally:
         cursor.close()
     groups = []
@@ -444,6 +452,15 @@ def _to_claim(cursor: Any, most_bytes: int) -> Claim:
         common: Any = _USUAL if shared is None else _decode(shared)
         groups.append(ClaimedGroup(*common, *own))
     return Claim(groups, size > most_bytes)
+
+
+def _with_bodies(connection: Connection, rows: list[Any], most_bytes: int) -> Iterator[Any]:
+    """Yield these rows with the bodies that they lack, until those exceed `most_bytes`."""
+    for row in rows:
+        body = _body(row) or connection.execute(_BODY_OF, (row[1],)).fetchone()[0]
+        yield (*row[:_BODY_PLACE], body, *row[_BODY_PLACE + 1 :])
+        if (most_bytes := most_bytes - len(body)) < 0:
+            return
 
 
 def _decode(shared: str) -> Any:

@@ -28,8 +28,6 @@ from dibs.worker.supervisor.executors.link import Channels, Link
 from dibs.worker.supervisor.executors.runs import Runs
 from dibs.worker.supervisor.prefetch import PrefetchWindow
 
-#: An executor gets no more prefetched jobs once the bodies of its jobs have this many bytes.
-_AHEAD_BYTES = 8 * 1024 * 1024
 #: From this many prefetched jobs on, an executor may send its reports in batches.
 _BACKLOG = 2
 #: Seconds of silence after which its mirror is read. The pause then doubles, up to the second value.
@@ -96,7 +94,7 @@ class ExecutorHandle:
     @property
     def room(self) -> int:
         """How many more jobs it may hold."""
-        most = self.window.size if self.running.body_bytes < _AHEAD_BYTES else self.slots
+        most = self.window.fitting(len(self.running), self.running.body_bytes)
         if self._max_jobs is not None:
             most = min(most, self._max_jobs - self.finished)
         return max(0, most - len(self.running))
@@ -114,6 +112,7 @@ class ExecutorHandle:
                 body_bytes = self.running.add(own, part)
                 self.since |= dict.fromkeys(own, now_ms())
                 self.link.post_starts(own[0], part, body_bytes=body_bytes, may_hold=may_hold)
+        self.window.note_sizes(len(self.running), self.running.body_bytes)
         if self._max_jobs is not None:
             self._check_job_limit(self._max_jobs)
 

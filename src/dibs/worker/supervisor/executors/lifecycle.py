@@ -8,7 +8,7 @@ log = logging.getLogger("dibs.worker")
 
 
 class Lifecycle:
-    """The stages that one executor has reached. Only a quarantine can end again."""
+    """The stages that one executor has reached. Only a quarantine and draining can end again."""
 
     def __init__(self, pid: int) -> None:
         """`pid` names the executor in the log."""
@@ -18,6 +18,8 @@ class Lifecycle:
         self.is_refused = False
         #: Whether it is reserved for suspects. It then runs one at a time, and no other jobs.
         self.is_quarantine = False
+        #: Whether it gets no more jobs until it is empty, because a suspect needs it.
+        self.is_draining = False
         #: Whether it is retired: it gets no more jobs, and is stopped when its current jobs have ended.
         self.is_retired = False
         #: Whether `Stop` was sent to it.
@@ -35,7 +37,11 @@ class Lifecycle:
 
     def set_quarantine(self, *, is_on: bool) -> None:
         """Reserve it for suspects, or end the reservation."""
-        self.is_quarantine = is_on
+        self.is_quarantine, self.is_draining = is_on, False
+
+    def set_draining(self, *, is_on: bool) -> None:
+        """Let it become empty for a suspect, or give it jobs again."""
+        self.is_draining = is_on
 
     def wear_out(self, cause: str) -> None:
         """Ask for a replacement. It keeps working until the replacement is ready."""

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from dibs.brokers.contract import PREFETCH_BYTES
 from dibs.brokers.rabbitmq.gate.leader.backlog import flow_lane
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.protocol import (
@@ -72,6 +73,8 @@ class Peer:
         self.holds: dict[str, Hold] = {}
         #: The order of each token that `report` does not cover yet.
         self.unseen: dict[str, Number] = {}
+        #: The bytes of the jobs that it has got since `unseen` was last empty.
+        self.unseen_bytes = 0
         #: Ticks since its last report.
         self.silence = 0
         self.is_gone = False
@@ -91,8 +94,8 @@ class Peer:
 
     @property
     def room(self) -> int:
-        """How many more jobs it wants."""
-        return self.report.offer.room - len(self.unseen)
+        """How many more jobs it wants. After large jobs, only its next report can tell."""
+        return 0 if self.unseen_bytes > PREFETCH_BYTES else self.report.offer.room - len(self.unseen)
 
     @property
     def lanes(self) -> list[str]:
@@ -171,6 +174,8 @@ class WorkerRegistry:
         peer.needs_order |= not set(over).issubset(peer.over)
         peer.over = over
         peer.unseen = {token: number for token, number in peer.unseen.items() if number > report.seen}
+        if not peer.unseen:
+            peer.unseen_bytes = 0
         for token in report.holds.keys() - peer.holds.keys():
             self._hold(peer, token, report.holds[token])
         return self.free(peer, list(peer.holds.keys() - report.holds.keys() - peer.unseen.keys()))
@@ -207,6 +212,7 @@ class WorkerRegistry:
         """Add a job to a peer's next order."""
         peer.assigned.append(job)
         peer.unseen[job.token] = self.term, self._count
+        peer.unseen_bytes += len(job.message.body)
         self._hold(peer, job.token, job.hold)
 
     def tick(self) -> None:

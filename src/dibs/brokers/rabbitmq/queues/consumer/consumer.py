@@ -96,6 +96,9 @@ class RabbitConsumer:
     def use_groups(self) -> None:
         """Do nothing: the server delivers each job by itself."""
 
+    def set_slots(self, count: int) -> None:
+        self._mailbox.slots = count
+
     def run_in_background(self) -> None:
         """Do nothing: no call waits for the server."""
 

@@ -5,11 +5,13 @@ A delivery arrives, is taken by the worker, and leaves when the worker settles i
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 
+from dibs.brokers.contract import PREFETCH_BYTES
 from dibs.brokers.faults import Faults
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage
@@ -41,6 +43,18 @@ class DeliveryMailbox:
         self.overdue_count = 0
         #: In a strict order, each queue's rank. `take` prefers the lowest.
         self.ranks: Mapping[str, int] = {}
+        #: See `Consumer.set_slots`.
+        self.slots: float = math.inf
+        #: At least the bytes of `_arrived`.
+        self._arrived_bytes = 0
+
+    def is_full(self) -> bool:
+        """Tell whether every slot has a delivery, and those that wait exceed `PREFETCH_BYTES`."""
+        if self._arrived_bytes <= PREFETCH_BYTES:
+            return False
+        with self._lock:
+            self._arrived_bytes = sum(len(delivery.message.body) for _, delivery in self._arrived)
+            return self._arrived_bytes > PREFETCH_BYTES and len(self._arrived) + len(self._taken) >= self.slots
 
     def put(self, deliveries: Iterable[Delivery]) -> None:
         """Add deliveries and wake the worker."""
@@ -48,6 +62,7 @@ class DeliveryMailbox:
         with self._lock:
             for delivery in deliveries:
                 self._arrived.append((now, delivery))
+                self._arrived_bytes += len(delivery.message.body)
             self._wake()
 
     def take(self, limit: int) -> list[Delivery]:

@@ -292,10 +292,20 @@ class Receiver:
                 self.settlement.settle((), [(hold, Replacement(message))])
                 continue
             arrived.append(Delivery(message=message, receipt=hold, returns=returns))
-        if subscription.is_paused or session is not subscription.session:
-            unwanted = [(delivery.receipt, delivery.message) for delivery in arrived]
-            subscription.after_cancel(functools.partial(self.settlement.requeue, unwanted))
-        elif arrived:
+        if arrived:
+            self._pass_on(subscription, arrived, is_wanted=session is subscription.session)
+
+    def _pass_on(self, subscription: Subscription, arrived: list[Delivery], *, is_wanted: bool) -> None:
+        """The server's prefetch counts messages, so large ones can be refused only when they have arrived."""
+        generation = arrived[0].receipt.generation
+        is_wanted &= not subscription.is_paused and generation > subscription.refused_generation
+        if is_wanted and self.mailbox.is_full():
+            is_wanted, subscription.refused_generation = False, subscription.generation
+            self._stop_deliveries([*self.mailbox.check_overdue(0.0)[1], arrived[0]])
+        if not is_wanted:
+            unwanted = ((delivery.receipt, delivery.message) for delivery in arrived)
+            subscription.after_cancel(self.settlement.plan_requeue(unwanted))
+        else:
             self.mailbox.put(arrived)
             if self._pickup_timer is None:
                 self._pickup_timer = asyncio.get_running_loop().call_later(PICKUP_TIMEOUT, self._check_pickup)
@@ -373,10 +383,12 @@ class Receiver:
         rest, overdue = self.mailbox.check_overdue(PICKUP_TIMEOUT)
         if rest:
             self._pickup_timer = asyncio.get_running_loop().call_later(rest, self._check_pickup)
-        if not overdue:
-            return
+        if overdue:
+            self._stop_deliveries(overdue)
+
+    def _stop_deliveries(self, surplus: Sequence[Delivery]) -> None:
         self.capacity = 0
-        unserved = [self._subscriptions[delivery.message.queue] for delivery in overdue]
+        unserved = [self._subscriptions[delivery.message.queue] for delivery in surplus]
         # A queue whose job is running would deliver its next one out of turn.
         served = [
             subscription

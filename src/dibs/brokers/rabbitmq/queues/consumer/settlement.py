@@ -7,6 +7,7 @@ An outcome takes three steps: publish the retry or dead letter (`retry_publisher
 from __future__ import annotations
 
 import asyncio
+import functools
 import logging
 from collections.abc import Callable, Collection, Iterable, Sequence
 
@@ -72,20 +73,37 @@ class Acknowledger:
 
         A copy is published if a requeue could be mistaken for a death, or would leave the message in a lease queue.
         """
-        returned: dict[ChannelSession, list[HeldMessage]] = {}
+        self.plan_requeue(released)()
+
+    def plan_requeue(self, released: Iterable[tuple[HeldMessage, Message]]) -> Callable[[], None]:
+        """Return a function that does as `requeue`. It keeps only the messages that need a copy in memory."""
+        holds: list[HeldMessage] = []
+        copies: list[tuple[HeldMessage, Replacement]] = []
         for hold, message in released:
             session = hold.session
             if message.is_suspect or (session is not None and session.is_lease):
-                self.settle((), [(hold, Replacement(copy_of(hold, message)))])
-            elif session is None:
-                self.expected.forget(hold)
-            elif self.returns.can_requeue(hold, message):
-                self.returns.leave(hold, is_requeue=True)
-                returned.setdefault(session, []).append(hold)
+                copies.append((hold, Replacement(copy_of(hold, message))))
+            elif session is None or self.returns.can_requeue(hold, message):
+                holds.append(hold)
             else:
-                self.settle((), [(hold, Replacement(copy_of(hold, message), is_optional=True))])
-        for session, holds in returned.items():
-            session.requeue(holds)
+                copies.append((hold, Replacement(copy_of(hold, message), is_optional=True)))
+        return functools.partial(self._requeue, holds, copies)
+
+    def _requeue(self, holds: list[HeldMessage], copies: list[tuple[HeldMessage, Replacement]]) -> None:
+        returned: dict[ChannelSession, list[HeldMessage]] = {}
+        for hold, copy in copies:
+            if copy.is_optional and hold.session is None:  # the server has requeued it meanwhile
+                self.expected.forget(hold)
+            else:
+                self.settle((), [(hold, copy)])
+        for hold in holds:
+            if hold.session is None:
+                self.expected.forget(hold)
+            else:
+                self.returns.leave(hold, is_requeue=True)
+                returned.setdefault(hold.session, []).append(hold)
+        for session, own in returned.items():
+            session.requeue(own)
 
     def lose(self, session: ChannelSession, untaken: Collection[HeldMessage]) -> None:
         """Expect the redelivery of a closed channel's messages, except those that the worker never took."""

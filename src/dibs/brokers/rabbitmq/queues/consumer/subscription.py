@@ -83,6 +83,8 @@ class Subscription:
         self.error: Exception | None = None
         #: Rises with each `unsubscribe`. A delivery carries the number under which it was requested.
         self.generation = 0
+        #: The deliveries up to this generation are requeued, because an earlier one found no room.
+        self.refused_generation = -1
         self.is_paused = False
         self._topology = topology
         self._receiver = receiver
