@@ -3,7 +3,9 @@
 import signal
 
 import pytest
+from msgspec.structs import replace
 
+from dibs.model.message import now_ms
 from tests.features.large_workers import stage_fixture  # noqa: F401
 from tests.support.waiting import TIMEOUT, until
 
@@ -45,6 +47,24 @@ def test_a_replacement_waits_for_the_last_job_of_the_old_executor(stage, cause):
 
     assert (long.result(TIMEOUT), later.result(TIMEOUT)) == (None, None)
     assert (old in worker.executors, stage.seen().count("long"), stage.seen("second copy")) == (False, 1, [])
+
+
+@ON_SQLITE
+def test_new_jobs_do_not_keep_a_suspect_from_the_only_executor(stage):
+    stage.start_worker(*ONE, "-c", "4")
+    long = stage.tasks.wait.enqueue("long")
+    until(stage.seen)
+    suspect = replace(stage.tasks.crash.prepare("suspect", 0).message, crashes=1)
+    stage.app.broker.send([suspect])
+    until(lambda: stage.app.job(suspect.id).status() == "running")
+    later = stage.tasks.crash.enqueue("later", 0)
+    enqueued = now_ms()
+    until(lambda: stage.app.broker.ledger.workers()[0].at > enqueued)  # the worker has had a turn
+
+    stage.tell("go")
+
+    assert (long.result(TIMEOUT), later.result(TIMEOUT)) == (None, None)
+    assert stage.seen() == ["long", "suspect", "later"]
 
 
 @ON_SQLITE

@@ -14,7 +14,7 @@ import pytest
 from pika.channel import Channel as PikaChannel
 
 from dibs.brokers import connect
-from dibs.brokers.contract import Consumer, Queue
+from dibs.brokers.contract import PREFETCH_BYTES, Consumer, Queue
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import MOST_CONSUMERS
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
@@ -22,6 +22,7 @@ from dibs.brokers.rabbitmq.queues.consumer.consumer import RabbitConsumer
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
 from dibs.brokers.rabbitmq.queues.consumer.settlement import Acknowledger
 from dibs.errors import AccessRefused, DibsError
+from dibs.model.message import Delivery
 from dibs.outcome import Dead, Done, Released, RetryIn
 from tests.support.proxy import Proxy
 from tests.support.rabbit_node import Node
@@ -128,6 +129,17 @@ def test_a_leader_is_woken_behind_a_giving_back(world: RabbitWorld, monkeypatch:
     consumer.receive(1)  # subscribes; what comes is left lying
 
     until(lambda: rung == [(1, 1), (0, 0)])
+
+
+def test_large_deliveries_fill_the_mailbox_only_when_each_slot_has_one():
+    with contextlib.closing(DeliveryMailbox(None)) as mailbox:
+        mailbox.slots, seen = 3, []
+
+        for number in range(3):
+            mailbox.put([Delivery(message=job("a", b"x" * PREFETCH_BYTES * 2), receipt=number)])
+            seen.append(mailbox.is_full())
+
+    assert seen == [False, False, True]
 
 
 def test_a_leader_is_woken_when_it_released_something(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
