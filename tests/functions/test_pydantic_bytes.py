@@ -1,6 +1,7 @@
 """Bytes in pydantic's models and dataclasses arrive unchanged, or are refused with a setting that works."""
 
 import base64
+import binascii
 import dataclasses
 import re
 from contextlib import closing
@@ -173,9 +174,26 @@ def test_the_setting_of_a_subclass_does_not_help_the_annotated_class(app):
 
 def test_bytes_that_would_be_decoded_twice_arrive_once_they_are_plain_bytes(app):
     with pytest.raises(BadArguments, match="annotate their field as plain bytes"):
-        as_argument(app, *plain_mail(base64.b64encode(ZIP), pydantic.Base64Bytes))
+        as_argument(app, *mail(ADVISED, base64.b64encode(base64.b64encode(ZIP)), pydantic.Base64Bytes))
 
-    assert as_argument(app, *plain_mail(ZIP)).content == ZIP
+    assert as_argument(app, *mail(ADVISED, ZIP)).content == ZIP
+
+
+@pytest.mark.parametrize("send", [as_argument, as_result])
+@pytest.mark.parametrize(
+    ("field", "sent", "arrived"),
+    [
+        (bytes, {"ignored": b"\xff\xfe\x00\x01"}, b""),
+        (Annotated[bytes, pydantic.AfterValidator(bytes.strip)], {"content": b"\r\n"}, b""),
+        (Annotated[bytes, pydantic.AfterValidator(binascii.unhexlify)], {"content": b"6869"}, b"hi"),
+        (pydantic.Base64Bytes, {"content": b"aGk="}, b"hi"),
+    ],
+)
+@pytest.mark.filterwarnings("ignore:Parameter .* will be")
+def test_a_model_may_drop_or_decode_the_bytes_of_a_dict(app, send, field, sent, arrived):
+    kind = pydantic.create_model("File", __config__=ADVISED, content=(field, b""))
+
+    assert send(app, kind, sent).content == arrived
 
 
 def test_secret_bytes_in_a_model_with_that_setting_arrive_in_a_dict(app):

@@ -43,7 +43,7 @@ class ArrivalCheck:
 
     def describe_bytes(self, value: Any, *, is_enforced: bool) -> str:
         """Return the cause and the fix if pydantic would misread the bytes in a value that has JSON, or else ""."""
-        if not any(find_bytes(value, self._models)):
+        if not any(find_bytes(value, self._models.__contains__)):
             return ""
         data = codec.ENCODER.encode(value)
         try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import binascii
 from collections import Counter, deque
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -21,14 +21,14 @@ _SCALARS = frozenset((str, int, float, bool, type(None)))
 _DECODINGS = (bytes, base64.b64decode, base64.urlsafe_b64decode, binascii.unhexlify)
 
 
-def find_bytes(root: Any, skipped: Container[type] = ()) -> Iterator[tuple[bytes, str]]:
-    """Yield the bytes in a value, each with words that name them. The `skipped` classes are not searched."""
+def find_bytes(root: Any, is_skipped: Callable[[type], bool] = lambda _: False) -> Iterator[tuple[bytes, str]]:
+    """Yield the bytes in a value, each with words that name them. The skipped classes are not searched."""
     pending, seen = [(root, "the bytes")], set[int]()
     for value, name in pending:
         kind = type(value)
         if isinstance(value, bytes | bytearray | memoryview):
             yield bytes(value), name
-        elif kind not in _SCALARS and kind not in skipped and id(value) not in seen:
+        elif kind not in _SCALARS and not is_skipped(kind) and id(value) not in seen:
             seen.add(id(value))
             if isinstance(value, dict | list | tuple | set | frozenset | deque):
                 items = [*value, *value.values()] if isinstance(value, dict) else value
@@ -62,8 +62,10 @@ def describe_misread(sent: Any, received: Any) -> str:
     """Return the cause and the fix if some bytes have arrived encoded or decoded, or else ""."""
     before, after = (Counter(data for data, _ in find_bytes(value)) for value in (sent, received))
     new = after - before
+    # These are written in base64. Pydantic sees them for the first time, so a validator may decode them.
+    unvalidated = {data for data, _ in find_bytes(sent, lambda kind: hasattr(kind, "__pydantic_validator__"))}
     for data in before - after:
-        for text in (data, *_encodings(data)):
+        for text in (base64.b64encode(data),) if data in unvalidated else (data, *_encodings(data)):
             for decode in _DECODINGS:
                 with suppress(binascii.Error):
                     if (read := decode(text)) in new:

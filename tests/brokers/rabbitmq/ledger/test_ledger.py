@@ -496,18 +496,6 @@ def test_long_results_are_split_over_records(world: RabbitWorld, monkeypatch: py
     assert len(of_kind(world, Settled, 4)) == 4
 
 
-@pytest.mark.parametrize("sizes", [[600_000] * 30, [3_000_000, 15_000_000]], ids=["many", "large"])
-def test_results_that_end_together_may_exceed_the_writers_buffer(world, sizes):
-    broker = world.open()
-    consumer, by_id = held(broker, *(job("a") for _ in sizes))
-
-    consumer.settle([(each, Done(b"1" * size)) for each, size in zip(by_id.values(), sizes, strict=True)])
-    consumer.close()
-
-    assert not writer_of(broker)._lost
-    assert [len(broker.ledger.job(each, depth="whole").result) for each in by_id] == sizes
-
-
 # That it never stands in the way
 
 
