@@ -172,7 +172,8 @@ def test_an_invalid_limit_is_refused(most):
         Dibs("memory://", defaults={"max_result_bytes": most})
 
 
-def test_a_needed_result_that_finds_no_room_on_the_disk_is_a_dead_letter():
+def test_a_needed_result_that_finds_no_room_on_the_disk_is_a_dead_letter(caplog):
     held = [Delivery(message=message("a", headers=headers), receipt=1) for headers in ({}, {NEEDED: True})]
 
     assert [type(without_result(each, Done(b"1"))) for each in held] == [Done, Dead]
+    assert f"job set aside reason=failed job={held[1].message.id}" in caplog.text

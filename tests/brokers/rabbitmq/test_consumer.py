@@ -142,6 +142,19 @@ def test_large_deliveries_fill_the_mailbox_only_when_each_slot_has_one():
     assert seen == [False, False, True]
 
 
+@pytest.mark.parametrize("sizes", [[600_000] * 30, [3_000_000, 15_000_000]], ids=["many", "large"])
+def test_results_that_end_together_may_exceed_the_ledgers_buffer(world, sizes):
+    broker = world.open()
+    broker.send([job("a") for _ in sizes])
+    consumer = broker.consume(["a"], limit=len(sizes))
+    held = receive(consumer, len(sizes))
+
+    consumer.settle([(each, Done(b"1" * size)) for each, size in zip(held, sizes, strict=True)])
+    consumer.close()
+
+    assert [len(broker.ledger.job(each.message.id, depth="whole").result or b"") for each in held] == sizes
+
+
 def test_a_leader_is_woken_when_it_released_something(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     broker = world.open()
     broker.send([job("a")])

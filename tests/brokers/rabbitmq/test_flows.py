@@ -121,13 +121,14 @@ def test_a_result_above_the_servers_limit_is_an_end_without_a_result(mill):
     assert mill.has("done", member).result is None
 
 
-def test_a_needed_result_above_the_servers_limit_makes_its_job_the_dead_letter(mill):
+def test_a_needed_result_above_the_servers_limit_makes_its_job_the_dead_letter(mill, caplog):
     results = ["x" * (SIZE // 2), "x" * SIZE]
     member = mill.app.task(name="large")(lambda: results.pop()).prepare()  # noqa: PLW0108
     job = mill.app.task(name="first")(lambda text: text[0]).enqueue(member.output)
 
     mill.drain("dead", member, job)
     assert "max_message_size" in mill.has("dead", member).error
+    assert f"job set aside reason=failed job={member.id} error=The result is not kept" in caplog.text
     mill.replay(1)
 
     assert mill.result(job) == "x"

@@ -19,6 +19,7 @@ from dibs.model.headers import NEEDED
 from dibs.model.message import Delivery, now_ms
 from dibs.model.tracebacks import without_frames
 from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, bury_needed
+from dibs.text.logformat import one_line
 
 _LOG = logging.getLogger("dibs.sqlite")
 
@@ -141,5 +142,7 @@ def without_result(delivery: Delivery, outcome: Outcome) -> Outcome:
     if not isinstance(outcome, Done) or outcome.result is None:
         return outcome
     if NEEDED in delivery.message.headers:
-        return bury_needed(f"{_NO_RESULT}.", outcome.run)
+        dead = bury_needed(f"{_NO_RESULT}.", outcome.run)
+        _LOG.error("job set aside reason=%s job=%s error=%s", dead.reason, one_line(delivery.message.id), dead.error)
+        return dead
     return replace(outcome, result=None, note=_NO_RESULT)

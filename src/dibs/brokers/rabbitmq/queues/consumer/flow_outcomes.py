@@ -6,6 +6,7 @@ the job does not run again, so a crash would lose whatever is still missing.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from typing import assert_never
@@ -26,6 +27,9 @@ from dibs.model.flows import FLOW, death_detail, membership_of
 from dibs.model.headers import NEEDED
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn, Run, bury_needed
+from dibs.text.logformat import one_line
+
+_log = logging.getLogger("dibs.rabbitmq")
 
 #: About the most bytes of ends in one message, unless one alone has more, and those of an end without a result.
 _BATCH_BYTES, _END_BYTES = 128 * 1024, 150
@@ -156,6 +160,7 @@ def _fail(message: Message, run: Run | None, worker: str, hold: HeldMessage, err
 
 
 def _replace_end(hold: HeldMessage, message: Message, outcome: Dead, worker: str) -> Replacement:
+    _log.error("job set aside reason=%s job=%s error=%s", outcome.reason, one_line(message.id), outcome.error)
     if hold.entry is not None:
         hold.entry = entries.ended(message, outcome, worker, now_ms())
     return _bury(hold, message, outcome, worker)
