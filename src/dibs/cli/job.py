@@ -100,7 +100,7 @@ def run(options: argparse.Namespace) -> int:
     with open_app(options) as app:
         job = app.job(options.id)
         with catching_up(app.broker.ledger):
-            info = for_operator(job.info())
+            info = for_operator(job._read("whole" if options.json else "details"))  # noqa: SLF001 -- not public
         if options.follow:
             return _follow(app, options)
         blockers = read_blockers(app.broker, info)
