@@ -196,6 +196,15 @@ def test_a_model_may_drop_or_decode_the_bytes_of_a_dict(app, send, field, sent, 
     assert send(app, kind, sent).content == arrived
 
 
+@pytest.mark.parametrize("send", [as_argument, as_result, as_checkpoint])
+@pytest.mark.parametrize(("field", "data"), [(str | bytes, ZIP), (dict[str, list[str | bytes]], {"a": [ZIP]})])
+def test_bytes_in_a_union_do_not_arrive_as_base64(app, send, field, data):
+    with pytest.raises((BadArguments, ResultNotKept, JobFailed), match="as plain bytes, not in a union"):
+        send(app, *model(ADVISED, data, field))
+
+    assert send(app, *model(ADVISED, "text", str | bytes)).content == "text"
+
+
 def test_secret_bytes_in_a_model_with_that_setting_arrive_in_a_dict(app):
     kind, value = model(ADVISED, ZIP, pydantic.SecretBytes)
 

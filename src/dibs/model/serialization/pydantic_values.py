@@ -14,7 +14,7 @@ import typing
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 
@@ -133,8 +133,8 @@ def _dump(model: Any, **options: bool) -> Any:
 
 def _find_change(model: Any, again: Any) -> str:
     """Describe the first field that has come back as neither its value nor that value's JSON. It shows no data."""
-    pending = [(type(model).__name__, model, again)]
-    for field, sent, read in pending:
+    pending = [(type(model).__name__, model, again, False)]
+    for field, sent, read, may_be_bytes in pending:
         if isinstance(sent, Iterator):
             return f"the field {field} has an iterator, which can be read only once. Annotate and pass a list"
         if isinstance(sent, float) and not math.isfinite(sent):
@@ -142,7 +142,12 @@ def _find_change(model: Any, again: Any) -> str:
         if hasattr(sent, "get_secret_value") and sent != read:
             return f"the field {field} is a secret, which pydantic does not write. {_REVEAL_FIELD}"
         if (parts := _pair_parts(sent, read)) is not None:
-            pending += [(field + step, *pair) for step, *pair in parts]
+            declared = getattr(type(sent), "model_fields", {})
+            for step, *pair in parts:
+                own = declared.get(step[1:])
+                pending.append((field + step, *pair, may_be_bytes if own is None else _has_bytes(own.annotation)))
+        elif may_be_bytes and isinstance(sent, bytes) and isinstance(read, str) and read.encode() != sent:
+            return f"the bytes in {field} would arrive as encoded text. Annotate them as plain bytes, not in a union"
         elif sent != read and (sent is None or type(sent) in _JSON_SCALARS or type(read) not in _JSON_SCALARS):
             from dibs.model.serialization.pydantic_bytes import USE_BASE64, find_bytes  # noqa: PLC0415 -- as above
 
@@ -152,6 +157,10 @@ def _find_change(model: Any, again: Any) -> str:
                 f"validator reads, and the validator must not change a valid value. {cause}"
             )
     return ""
+
+
+def _has_bytes(hint: Any) -> bool:
+    return hint is bytes or any(map(_has_bytes, get_args(hint)))
 
 
 def _pair_parts(sent: Any, read: Any) -> list[tuple[str, Any, Any]] | None:
