@@ -3,7 +3,20 @@
 import pytest
 from msgspec.structs import replace
 
-from dibs import Backoff, BadOption, Dead, Dibs, Done, JobFailed, Limit, ResultNotKept, Unique, current_job, step
+from dibs import (
+    Backoff,
+    BadOption,
+    Dead,
+    Dibs,
+    Done,
+    Ended,
+    JobFailed,
+    Limit,
+    ResultNotKept,
+    Unique,
+    current_job,
+    step,
+)
 from dibs.brokers.sqlite.consumer.low_space import without_result
 from dibs.brokers.tables import queries
 from dibs.model.headers import NEEDED
@@ -43,6 +56,19 @@ def test_the_largest_result_reaches_the_caller_and_the_next_job(mill):
 
     assert mill.result(mill.measure.enqueue(call.output)) == 15 * MIB - 2
     assert len(mill.app.job(call.id).result(TIMEOUT)) == 15 * MIB - 2
+
+
+def test_a_cleanup_runs_although_the_results_of_its_inputs_do_not_fit(mill):
+    @mill.app.task(name="clean_up")
+    def clean_up(ends: list[Ended[str]], small: str) -> list[str]:
+        with pytest.raises(ResultNotKept, match="bytes together"):
+            ends[0].result()
+        return [*(end.status for end in ends), small]
+
+    text = texts(mill, max_result_bytes=8 * MIB)
+    job = clean_up.enqueue([text.prepare(8 * MIB).ended for _ in range(3)], text.prepare(3).output)
+
+    assert mill.result(job) == ["done", "done", "done", "x"]
 
 
 def test_only_the_whole_record_has_a_large_result(mill, monkeypatch):

@@ -11,6 +11,7 @@ import os
 import re
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Literal
 
 import msgspec
@@ -30,6 +31,7 @@ __all__ = [
     "FLOW",
     "MOST_BYTES",
     "MOST_JOBS",
+    "NO_ROOM",
     "Input",
     "InputEnd",
     "Membership",
@@ -58,6 +60,8 @@ MOST_JOBS = 100_000
 MOST_BYTES = 15 * 1024 * 1024
 #: The filled-in arguments of one job: the largest result, and room for other arguments.
 FILLED_BYTES = MOST_RESULT_BYTES + 512 * 1024
+#: Why a job does not get a result that is kept.
+NO_ROOM = f"The results that the job needs have over {FILLED_BYTES} bytes together."
 #: The characters of an error that reach the jobs that wait.
 DETAIL_CHARACTERS = 200
 
@@ -184,7 +188,8 @@ def outputs_in(message: Message) -> list[str]:
 def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
     """Return a job whose inputs have ended as an ordinary job. A message without inputs is returned unchanged.
 
-    If a result is missing or the arguments become too large, the job gets a problem instead. See `with_problem`.
+    If the arguments become too large, each `.ended` comes without its result, so that a cleanup still runs. If that
+    is not enough, or a result is missing, the job gets a problem instead. See `with_problem`.
 
     Args:
         message: the job as it was enqueued, or as it fanned out.
@@ -195,8 +200,11 @@ def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
     if body is None or (inputs := body.inputs) is None:
         return message
     due = now + inputs.delay if inputs.delay else message.due
+    json, ends = _without_inputs(body), list(ends)
     try:
-        return replace(message, body=_fill_all(_without_inputs(body), inputs, ends), due=due)
+        with suppress(_TooLarge):
+            return replace(message, body=_fill_all(json, inputs, ends), due=due)
+        return replace(message, body=_fill_all(json, inputs, ends, is_short=True), due=due)
     except _Unusable as error:
         return with_problem(replace(message, due=due), str(error))
 
@@ -233,14 +241,14 @@ def problem_of(message: Message) -> str:
     return "" if body is None else body.problem
 
 
-def _fill_all(json: bytes, inputs: Awaited, ends: Iterable[InputEnd]) -> bytes:
+def _fill_all(json: bytes, inputs: Awaited, ends: Iterable[InputEnd], *, is_short: bool = False) -> bytes:
     first, *pieces = json.split(f'"{_opening(inputs.marker)}'.encode())
     by_job, parts, size = {end.job: end for end in ends}, [first], len(first)
     for piece in pieces:
         if size > FILLED_BYTES:
             break
         name, _, rest = piece.partition(b'"')
-        value = _fill(name, inputs, by_job)
+        value = _fill(name, inputs, by_job, is_short=is_short)
         parts += value, rest
         size += len(value) + len(rest)
     if size > FILLED_BYTES:
@@ -251,7 +259,7 @@ def _fill_all(json: bytes, inputs: Awaited, ends: Iterable[InputEnd]) -> bytes:
     return b"".join(parts)
 
 
-def _fill(name: bytes, inputs: Awaited, ends: dict[str, InputEnd]) -> bytes:
+def _fill(name: bytes, inputs: Awaited, ends: dict[str, InputEnd], *, is_short: bool) -> bytes:
     kind, _, position = name.partition(b":")
     if not (position.isdigit() and len(position) < 10) or int(position) >= len(inputs.jobs):
         raise _Unusable("A placeholder in the job's body names no input.")
@@ -261,6 +269,8 @@ def _fill(name: bytes, inputs: Awaited, ends: dict[str, InputEnd]) -> bytes:
     if flags & _IS_PRIVATE:
         reason = end.detail.partition(":")[0] if end.status == "dead" else "The task is private."
         end = InputEnd(job, end.status, None, reason)
+    if is_short and kind == b"ended" and end.result is not None:
+        end = InputEnd(job, end.status, None, NO_ROOM)
     detail = "" if end.result is not None else end.detail[: 2 * DETAIL_CHARACTERS]
     if kind == b"ended":
         kept = () if end.result is None else (msgspec.Raw(end.result),)

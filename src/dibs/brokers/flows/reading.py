@@ -22,10 +22,9 @@ from dibs.brokers.flows.contract import (
 from dibs.brokers.flows.rules import SEEN, State, Step, status_of
 from dibs.brokers.tables.connection import Connection
 from dibs.ledger.job_info import Progress, Status
-from dibs.model.flows import FILLED_BYTES, InputEnd
+from dibs.model.flows import FILLED_BYTES, NO_ROOM, InputEnd
 
 _URGENCY = {"dead": 0, "cancelled": 1, "pending": 2, "ready": 2, "done": 3}
-_TOO_LARGE = f"The results that the job needs have over {FILLED_BYTES} bytes together."
 
 
 def listed(ids: Iterable[str]) -> str:
@@ -70,7 +69,7 @@ def ends_of(connection: Connection, jobs: Collection[str]) -> Iterator[dict[str,
         if size and result is None and sizes[job] <= FILLED_BYTES:
             large.setdefault(job, []).append(name)
         elif size and result is None:
-            ends[job].append(InputEnd(name, "done", None, _TOO_LARGE))
+            ends[job].append(InputEnd(name, "done", None, NO_ROOM))
         elif state in SEEN:
             ends[job].append(InputEnd(name, SEEN[state], result, _explain(stalling[cause]) if cause else detail))
         sizes[job] += size or 0
