@@ -155,6 +155,23 @@ def test_results_that_end_together_may_exceed_the_ledgers_buffer(world, sizes):
     assert [len(broker.ledger.job(each.message.id, depth="whole").result or b"") for each in held] == sizes
 
 
+def test_a_worker_takes_no_job_while_a_large_result_is_on_its_way(world):
+    broker = world.open()
+    broker.send([job("a")])
+    consumer = broker.consume(["a"], limit=2)
+    (first,) = receive(consumer, 1)
+    receiver = consumer._receiver
+
+    with mock.patch.object(receiver.settlement.outcomes, "add") as add:
+        consumer.settle([(first, Done(b"1" * 5_000_000))])
+        broker.send([job("a")])
+        until(lambda: add.called)
+        assert receive_nothing(consumer)
+    receiver.link.post(receiver.settlement.outcomes.add, [first.receipt])
+
+    assert len(receive(consumer, 1)) == 1
+
+
 def test_a_leader_is_woken_when_it_released_something(world: RabbitWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     broker = world.open()
     broker.send([job("a")])

@@ -82,7 +82,7 @@ class GatedConsumer(RabbitConsumer):
     @property
     def is_logging(self) -> bool:
         """Whether an outcome that may release further jobs is on its way to the log of flows. Thread-safe."""
-        return not all(map(_is_logged, self._unlogged.copy()))
+        return not all(hold.is_finished for hold in self._unlogged.copy())
 
     def declare_limits(self, limits: Mapping[str, Declared]) -> None:
         """Join the gate with these limits. See `Consumer.declare_limits`."""
@@ -203,7 +203,7 @@ class GatedConsumer(RabbitConsumer):
 
     def _on_flow_outcome(self, hold: HeldMessage) -> None:
         self.use_gate()
-        while self._unlogged and _is_logged(self._unlogged[0]):
+        while self._unlogged and self._unlogged[0].is_finished:
             self._unlogged.popleft()
         self._unlogged.append(hold)
 
@@ -308,8 +308,3 @@ class Reservation:
 def _needs_position(received: Message, requeued: Message) -> bool:
     before, after = read_keys(received.headers) or Keys(), read_keys(requeued.headers) or Keys()
     return (after.is_ordered and not before.is_ordered) or is_debounced_late(after)
-
-
-def _is_logged(hold: HeldMessage) -> bool:
-    """Tell whether a settled delivery is acknowledged, lost, or reported as ended."""
-    return hold.is_forgotten if isinstance(hold, GatedReceipt) else hold.is_over and hold.session is None

@@ -23,6 +23,7 @@ from dibs.brokers.rabbitmq.queues.consumer.journals import HeldJournals
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.queues.consumer.recovery import copy_of
 from dibs.brokers.rabbitmq.queues.consumer.start_marks import HeldStartMarks
+from dibs.brokers.rabbitmq.queues.consumer.unstored_results import CHECK_INTERVAL, LARGE_BYTES, UnstoredResults
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.rates import as_unstarted, uses_no_start
 from dibs.brokers.schedules import Scheduler
@@ -74,6 +75,7 @@ class RabbitConsumer:
         self._checkpoints = HeldCheckpoints(receiver)
         self._marks = HeldStartMarks(receiver)
         self._journals = HeldJournals(receiver)
+        self._results = UnstoredResults()
         #: See `Consumer.faults`.
         self.faults = receiver.mailbox.faults
         if receiver.presence is not None:
@@ -113,11 +115,15 @@ class RabbitConsumer:
         return self._mailbox.read_end
 
     def timeout(self) -> float | None:
-        """Return None, unless an outcome waits for its journal. The I/O thread keeps all other times."""
+        """Return None, unless an outcome waits for its journal or result. The I/O thread keeps all other times."""
+        if self._results.is_full:
+            return CHECK_INTERVAL
         return self._journals.timeout if self._journals.runs else None
 
     def receive(self, limit: int) -> list[Delivery]:
         self._check_process()
+        if self._results.is_full and self._results.check():
+            limit = 0
         checkpoints = self._checkpoints
         received = self._take(max(0, limit - len(checkpoints.loading)))
         if self._journals.runs:  # after the call that consumes the wake-up
@@ -227,7 +233,11 @@ class RabbitConsumer:
                     hold.entry = msgspec.structs.replace(hold.entry, journal=last)
                 if message.properties:
                     hold.reply_to = self._names.reply_queue(message.properties.get("reply_to"))
-            is_simply_done = type(outcome) is Done and FLOW not in message.headers
+            is_simply_done = False
+            if type(outcome) is Done:
+                is_simply_done = FLOW not in message.headers
+                if outcome.result is not None and len(outcome.result) > LARGE_BYTES:
+                    self._results.add(hold, len(outcome.result))
             if is_simply_done or (first := self._prepare(hold, message, outcome)) is None:
                 done.append(hold)
             else:

@@ -130,6 +130,11 @@ class HeldMessage:
         return _ARRIVALS + int(index) if index.isdecimal() and int(index) else self.tag % _ARRIVALS
 
     @property
+    def is_finished(self) -> bool:
+        """Whether it is settled, and then acknowledged, lost, or reported as ended."""
+        return self.is_over and self.session is None
+
+    @property
     def is_from_log(self) -> bool:
         """Whether the leader took the job from the log of flows. Its token is then `ID/VERSION`."""
         return self.is_gated and self.key is not None and "/" in self.key[-1]
@@ -164,6 +169,11 @@ class GatedReceipt(HeldMessage):
         self.keeps_keys = False
         #: The worker's reports no longer hold it.
         self.is_forgotten = False
+
+    @property
+    def is_finished(self) -> bool:
+        """See `HeldMessage.is_finished`."""
+        return self.is_forgotten
 
 
 class ChannelSession:
