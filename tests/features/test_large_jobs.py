@@ -25,6 +25,10 @@ def test_a_worker_does_not_load_the_large_jobs_behind_short_ones(stage, short, l
     stage.app.control.pause("default")
     stage.app.enqueue_many([tasks[short].prepare() for _ in range(300)])
     jobs = [tasks[large].enqueue(str(number), document) for number in range(30)]
+    if large == "limited":  # RabbitMQ's leader holds the waiting jobs with keys, so it must have read them all
+        last = tasks[short].enqueue()
+        last.cancel()
+        until(lambda: last.status() == "cancelled")
     before = peak_bytes(worker)
 
     stage.app.control.resume("default")
