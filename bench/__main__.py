@@ -11,7 +11,6 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import TypeVar
 
 from bench.columns import FIGURES, SHOWN
 from bench.page import PAGE, around_section, write
@@ -38,8 +37,6 @@ _PUBLISHED = {
 #: Who takes part otherwise.
 _QUEUES = [system for system in SYSTEMS.values() if any(system.name == name for _, name in _PUBLISHED)]
 _ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-
-T = TypeVar("T")
 
 
 def main(words: Sequence[str] | None = None) -> int:
@@ -166,7 +163,7 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _chosen(known: Mapping[str, T], names: str) -> list[T]:
+def _chosen[T](known: Mapping[str, T], names: str) -> list[T]:
     """Return the named ones in the order of all; all, if none is named.
 
     Raises:

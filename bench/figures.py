@@ -5,9 +5,6 @@ from __future__ import annotations
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +65,7 @@ def spread(values: Sequence[float], digits: int) -> str:
     return f"{median} ({lowest} to {highest})" if len(values) > 1 else median
 
 
-def in_turn(things: Sequence[T], turn: int) -> list[T]:
+def in_turn[T](things: Sequence[T], turn: int) -> list[T]:
     """Return the order of one round: each begins one further on, so that nobody always runs after the same one."""
     if not things:
         return []

@@ -20,13 +20,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pydoc_data.topics import topics
-from typing import Any, TypeVar
+from typing import Any
 
 from bench.job import WARM_UP
 
 #: A job's arguments: its number, how long it takes, and its padding.
 Call = tuple[int, float, str]
-_T = TypeVar("_T")
 
 _THREADS = 16
 _BULK = 10_000
@@ -159,7 +158,7 @@ def _batches(calls: Sequence[Call]) -> Iterator[Sequence[Call]]:
     return (calls[start : start + _BULK] for start in range(0, len(calls), _BULK))
 
 
-def _in_time(calls: Iterable[_T], limit: float) -> Iterator[_T]:
+def _in_time[T](calls: Iterable[T], limit: float) -> Iterator[T]:
     deadline = time.monotonic() + limit
     for call in calls:
         yield call

@@ -42,7 +42,7 @@ def measure(path: str) -> Figures:
     lines = len(source.splitlines())
     try:
         tree = ast.parse(source)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return Figures(path, is_parsed=False, lines=lines)
     nodes = list(ast.walk(tree))
     functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]

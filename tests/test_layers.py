@@ -80,7 +80,7 @@ DRIVERS = {
     "opentelemetry": ("dibs.otel",),
     "sentry_sdk": ("dibs.sentry",),
     **dict.fromkeys(
-        ("pydantic", "pydantic_core", "typing_extensions"),
+        ("pydantic", "pydantic_core"),
         ("dibs.model.value_schema", "dibs.model.serialization.pydantic_values"),
     ),
     "cryptography": ("dibs.model.keyring",),
@@ -248,7 +248,7 @@ def test_a_driver_is_imported_by_its_broker_alone() -> None:
 def test_nothing_else_comes_from_outside() -> None:
     import sys
 
-    known = sys.stdlib_module_names | EVERYWHERE | DRIVERS.keys() | {"dibs", "annotationlib"}  # Python 3.14
+    known = sys.stdlib_module_names | EVERYWHERE | DRIVERS.keys() | {"dibs"}
     wrong = [found for found in all_imports() if found.imported.partition(".")[0] not in known]
 
     assert not wrong, "\n".join(map(str, wrong))

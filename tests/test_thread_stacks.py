@@ -1,13 +1,10 @@
 """Reading the stack of a thread that ends at that moment."""
 
-import gc
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-
-from dibs.system.thread_stacks import innermost_frames, read_attribute
 
 #: A collection falls due while the deep stack is read, and its finalizer lets that thread end.
 PROGRAM = """
@@ -70,23 +67,3 @@ def test_only_one_module_asks_python_for_the_frames_of_other_threads():
     sources = (Path(__file__).parents[1] / "src").rglob("*.py")
 
     assert [path.name for path in sources if "_current_frames" in path.read_text()] == ["thread_stacks.py"]
-
-
-def test_a_collector_that_the_program_has_switched_off_stays_off():
-    gc.disable()
-    try:
-        innermost_frames()
-
-        assert not gc.isenabled()
-    finally:
-        gc.enable()
-
-
-def test_a_read_that_fails_leaves_the_collector_on():
-    class Broken:
-        gr_frame = property(lambda _: 1 / 0)
-
-    with pytest.raises(ZeroDivisionError):
-        read_attribute(Broken(), "gr_frame")
-
-    assert gc.isenabled()

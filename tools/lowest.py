@@ -2,7 +2,7 @@
 
     python -m tools.lowest .releases/lowest
 
-Run it with the oldest supported Python. The `dev` extra keeps the versions of `tools/constraints.txt` that fit.
+The `dev` extra keeps the versions of `tools/constraints.txt` that fit.
 """
 
 from __future__ import annotations

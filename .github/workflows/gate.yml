@@ -15,19 +15,23 @@ jobs:
     timeout-minutes: 60
     # The tests install Debian's packages, and some mount file systems.
     container:
-      image: debian:12
+      image: python:3.15-bookworm
       options: --init --privileged --shm-size 1g
     steps:
-      - name: Install Python, make and git
+      - name: Install procps, and trust the checkout
         run: |
           apt-get update
-          apt-get install -y --no-install-recommends ca-certificates git make procps python3 python3-venv
+          apt-get install -y --no-install-recommends procps
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
 
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
           persist-credentials: false
+
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "26"
 
       - name: Test
         run: .ci/run
@@ -39,6 +43,10 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.15"
 
       - name: Test
         run: make test

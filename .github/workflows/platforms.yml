@@ -16,7 +16,6 @@ jobs:
       fail-fast: false
       matrix:
         system: [macos-latest, windows-latest]
-        python: ["3.11", "3.14"]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 30
     defaults:
@@ -31,7 +30,7 @@ jobs:
 
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
 
       - name: Install the servers on macOS
         if: runner.os == 'macOS'

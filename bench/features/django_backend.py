@@ -1,4 +1,4 @@
-"""The Django backend beside django-tasks-db on SQLite, and its memory and connections. Needs Python 3.12 or later.
+"""The Django backend beside django-tasks-db on SQLite, and its memory and connections.
 
 Each backend gets one worker with one slot, and a database in WAL mode that syncs every commit.
 The supervisor's memory includes SQLite's page cache, which grows to 16 MB.
@@ -7,7 +7,6 @@ The supervisor's memory includes SQLite's page cache, which grows to 16 MB.
 import argparse
 import os
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
@@ -74,8 +73,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="fewer jobs")
     count, many = (1000, 5000) if parser.parse_args().quick else (3000, 100_000)
-    if sys.version_info < (3, 12):
-        parser.error("Django 6 needs Python 3.12 or later.")
     python = interpreter(["django>=6", "django-tasks-db", "msgspec"], ROOT / ".bench")
     print(versions(python, ["django", "django-tasks-db"]))
     figures = [measure(python, *system, f"fill({count})") for system in (DIBS, PEER)]

@@ -148,7 +148,7 @@ async def ask(prompt: Annotated[str, Body(embed=True, max_length=10_000)]) -> st
 async def follow(job_id: str, request: Request) -> StreamingResponse:
     try:
         chunks = await app.job(job_id).astream(events, after=request.headers.get("last-event-id"))
-    except (BadName, BadOption, UnknownJob):
+    except BadName, BadOption, UnknownJob:
         raise HTTPException(404) from None
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
     return StreamingResponse(chunks.sse(), media_type="text/event-stream", headers=headers)
@@ -158,7 +158,7 @@ async def follow(job_id: str, request: Request) -> StreamingResponse:
 def decide(job_id: str, action: Annotated[str, Body()], is_approved: Annotated[bool, Body()]) -> None:
     try:
         app.job(job_id).status()
-    except (BadName, UnknownJob):
+    except BadName, UnknownJob:
         raise HTTPException(404) from None
     query("INSERT OR IGNORE INTO decisions VALUES (?, ?, ?)", job_id, action, is_approved)  # the first one counts
     wake.enqueue(job_id)

@@ -1,5 +1,5 @@
 # One image for the web server and the worker. The build context is the root of dibs' repository.
-FROM python:3.13-slim
+FROM python:3.15-slim
 
 # dibs is not on PyPI. In your own project, copy its wheel instead: see docs/start/install.md.
 COPY pyproject.toml README.md LICENSE /opt/dibs/

@@ -13,7 +13,7 @@ import math
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Unpack, cast, overload
 from uuid import UUID
 
 from msgspec.structs import force_setattr
@@ -60,16 +60,6 @@ else:
     JobFilters = lazy_type("dibs.operations.search", "JobFilters")
     Schedules = lazy_type("dibs.operations.schedules", "Schedules")
     EmbeddedWorker = lazy_type("dibs.embedded.worker", "EmbeddedWorker")
-
-P = ParamSpec("P")
-R = TypeVar("R")
-F = TypeVar("F", bound=Callable[..., Any])
-AroundHook = TypeVar(
-    "AroundHook", bound=Callable[[CurrentJob], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
-)
-EnqueueHook = TypeVar(
-    "EnqueueHook", bound=Callable[[dict[str, Any]], object] | Callable[[dict[str, Any], JobCall], object]
-)
 
 
 @migration_hints.explain_attributes(migration_hints.APP_ATTRIBUTES)
@@ -150,9 +140,11 @@ class Dibs:
     # Registering
 
     @overload
-    def task(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, Coroutine[Any, Any, R], R]: ...
+    def task[**P, R](
+        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    ) -> Task[P, Coroutine[Any, Any, R], R]: ...
     @overload
-    def task(self, function: Callable[P, R], /) -> Task[P, R, R]: ...
+    def task[**P, R](self, function: Callable[P, R], /) -> Task[P, R, R]: ...
     @overload
     def task(
         self,
@@ -243,7 +235,7 @@ class Dibs:
         return await self._app_state.in_any_thread(call)
 
     @migration_hints.explain_options
-    def consumer(
+    def consumer[R](
         self,
         queue: str,
         *,
@@ -300,27 +292,31 @@ class Dibs:
         self._app_state.queues.choose(name, type)
         self._app_state.origins.record()
 
-    def on_start(self, hook: F) -> F:
+    def on_start[F: Callable[..., Any]](self, hook: F) -> F:
         """Run `hook` in each executor before its first job. It may be `async`, or return a context manager."""
         self._hooks.on_start.append(self._accept_hook(hook))
         return hook
 
-    def _accept_hook(self, hook: F, argument: str = "") -> F:
+    def _accept_hook[F: Callable[..., Any]](self, hook: F, argument: str = "") -> F:
         from dibs.execution.lifespan import check_hook  # noqa: PLC0415 -- keeps `import dibs` light
 
         check_hook(hook, argument=argument)
         self._app_state.origins.record()
         return hook
 
-    def on_stop(self, hook: F) -> F:
+    def on_stop[F: Callable[..., Any]](self, hook: F) -> F:
         """Run `hook`, sync or `async`, in each executor after its last job. A killed executor does not run it."""
         self._hooks.on_stop.append(self._accept_hook(hook))
         return hook
 
     @overload
-    def around(self, hook: AroundHook, /, *, coroutines_only: bool = False) -> AroundHook: ...
+    def around[AroundHook: Callable[[CurrentJob], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]](
+        self, hook: AroundHook, /, *, coroutines_only: bool = False
+    ) -> AroundHook: ...
     @overload
-    def around(self, *, coroutines_only: bool = False) -> Callable[[AroundHook], AroundHook]: ...
+    def around[AroundHook: Callable[[CurrentJob], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]](
+        self, *, coroutines_only: bool = False
+    ) -> Callable[[AroundHook], AroundHook]: ...
     def around(self, hook: Callable[[CurrentJob], Any] | None = None, *, coroutines_only: bool = False) -> Any:
         """Wrap each run of a task or a consumer in the context manager that `hook(job)` returns.
 
@@ -336,13 +332,15 @@ class Dibs:
             BadTask: the hook lacks `@contextmanager` or `@asynccontextmanager`, or does not take one argument.
         """
 
-        def register(hook: F) -> F:
+        def register[F: Callable[..., Any]](hook: F) -> F:
             self._hooks.arounds.append(Around(self._accept_hook(hook, "the CurrentJob"), coroutines_only))
             return hook
 
         return register if hook is None else register(hook)
 
-    def on_enqueue(self, hook: EnqueueHook) -> EnqueueHook:
+    def on_enqueue[EnqueueHook: Callable[[dict[str, Any]], object] | Callable[[dict[str, Any], JobCall], object]](
+        self, hook: EnqueueHook
+    ) -> EnqueueHook:
         """Call `hook(headers)` for each job that this program enqueues, to add JSON values to that dict.
 
         A hook that requires two positional arguments gets the `JobCall` as the second.
@@ -360,9 +358,9 @@ class Dibs:
         return hook
 
     @overload
-    def on_dead(self, function: Callable[[DeadJob], R], /) -> Task[[DeadJob], R, Any]: ...
+    def on_dead[R](self, function: Callable[[DeadJob], R], /) -> Task[[DeadJob], R, Any]: ...
     @overload
-    def on_dead(
+    def on_dead[R](
         self, *, name: str | None = None, same_queue: bool = False, **options: Unpack[TaskOptions]
     ) -> Callable[[Callable[[DeadJob], R]], Task[[DeadJob], R, Any]]: ...
     def on_dead(
@@ -425,7 +423,7 @@ class Dibs:
         enqueuer = Enqueuer(self)
         return Job.of(enqueuer.send(enqueuer.with_headers(messages)), self, is_ours=True)
 
-    def enqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
+    def enqueue_many[R](self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Enqueue many calls in one batch. SQLite and PostgreSQL store all of them or none.
 
         The calls that they wait for are enqueued too, each once. Every broker stores a flow whole or not at all.
@@ -448,12 +446,12 @@ class Dibs:
             force_setattr(call, "_stored_in", call.message.id)
         return jobs
 
-    async def aenqueue_many(self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
+    async def aenqueue_many[R](self, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Enqueue many calls in one batch, without blocking the event loop. See `enqueue_many`."""
         calls, _ = check_calls(prepared)  # a generator may use the caller's objects, which belong to this thread
         return await self._app_state.in_any_thread(notices.from_here(self.enqueue_many), calls)
 
-    def enqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
+    def enqueue_in[R](self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Enqueue jobs inside your own database transaction, so that they exist only if it commits.
 
         An idle worker notices them within a second of the commit. After an error of dibs, the transaction can
@@ -480,7 +478,7 @@ class Dibs:
             messages = send(enqueuer.with_headers([call.message for call in calls]))
         return Job.of(messages, self, is_ours=False)  # they do not exist until the caller commits
 
-    async def aenqueue_in(self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
+    async def aenqueue_in[R](self, connection: object, prepared: Iterable[Prepared[R]]) -> list[Job[R]]:
         """Enqueue jobs inside your own asynchronous PostgreSQL transaction. See `enqueue_in`.
 
         Args:

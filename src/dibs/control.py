@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Concatenate, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
+from typing import Any, Concatenate, Literal, Protocol, TypedDict, Unpack
 from uuid import UUID
 
 import msgspec
@@ -48,9 +48,6 @@ from dibs.operations.search import DeadFilters, JobFilters, Moment, check_limit,
 from dibs.outcome import DeadLetter
 from dibs.text import migration_hints
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 
 class RetryFilters(TypedDict, total=False):
     """The filters of `Control.retry`."""
@@ -65,7 +62,7 @@ class _App(App, Protocol):
     def job(self, id: str | UUID) -> Job[object]: ...  # noqa: A002
 
 
-def _async_twin(
+def _async_twin[**P, T](
     method: Callable[Concatenate[Control, P], T], *, writes: bool = False
 ) -> Callable[Concatenate[Control, P], Coroutine[Any, Any, T]]:
     """Return the async form of a method. A method that `writes` must see the caller's transaction."""
@@ -415,7 +412,7 @@ class Control:
     def _is_empty(self) -> bool:
         return state_of(self._app).connection.is_default_missing()
 
-    def _in_each(self, queue: str | None, call: Callable[[str], T]) -> list[T]:
+    def _in_each[T](self, queue: str | None, call: Callable[[str], T]) -> list[T]:
         """Return the result of `call` for this queue, or for each of the app's queues that may have dead letters."""
         if queue is not None:
             return [call(queue)]

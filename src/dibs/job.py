@@ -69,13 +69,13 @@ _CHECK_AFTER, _CHECK_EVERY = 5.0, 60.0
 _LONGEST_TIMEOUT = 9_223_372_036
 
 #: The task's return type.
+# Declared, because pyright would infer that a struct is invariant.
 R_co = TypeVar("R_co", covariant=True)
 #: The type of a stream's items.
-T = TypeVar("T")
 
 
 @migration_hints.explain_attributes(migration_hints.JOB_ATTRIBUTES)
-class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
+class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):  # noqa: UP046
     """One enqueued call of a task. `R_co` is the task's return type.
 
     Every method asks the broker; nothing is cached.
@@ -136,7 +136,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """
         return Watcher(self._source, self.id, self._unknown)
 
-    def stream(
+    def stream[T](
         self, stream: Stream[T], *, after: str | None = None, timeout: float | None = None
     ) -> ChunkIterator[T]:
         """Return an iterator over the chunks of a stream, which ends when the job has ended.
@@ -208,7 +208,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """Call `info` without blocking the event loop."""
         return await state_of(self._source).in_any_thread(self.info)
 
-    async def astream(
+    async def astream[T](
         self, stream: Stream[T], *, after: str | None = None, timeout: float | None = None
     ) -> AsyncChunkIterator[T]:
         """Do as `stream`, for `async for`. A reader that waits blocks neither the event loop nor a thread."""
@@ -239,7 +239,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
             time.sleep(_PAUSE)
         return found
 
-    def _reader(self, stream: Stream[T], after: str | None, timeout: float | None) -> Reader:
+    def _reader[T](self, stream: Stream[T], after: str | None, timeout: float | None) -> Reader:
         from dibs.client.streams import Reader, cursor_of  # noqa: PLC0415 -- keeps `import dibs` light
 
         timeout = _check_timeout(timeout)
@@ -322,7 +322,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
         try:
             return await asyncio.wait_for(in_thread(within, 0, self._explain), unserved.TIMEOUT)
-        except (TimeoutError, BrokerError):  # all threads are busy, or the broker was never reached
+        except TimeoutError, BrokerError:  # all threads are busy, or the broker was never reached
             return ""
 
     @guarded
@@ -423,7 +423,7 @@ def _no_result(ending: Ending, name: str, job_id: str) -> ResultError:
             assert_never(ending.status)
 
 
-class Ended(msgspec.Struct, Value, Generic[R_co], frozen=True, omit_defaults=True):
+class Ended(msgspec.Struct, Value, Generic[R_co], frozen=True, omit_defaults=True):  # noqa: UP046
     """How another job ended. A task receives it for `call.ended`. Annotate the parameter, as in `Ended[int]`."""
 
     #: The job's id.
@@ -452,7 +452,7 @@ class Ended(msgspec.Struct, Value, Generic[R_co], frozen=True, omit_defaults=Tru
         raise _no_result(ending, f"Job {self.id}", self.id)
 
 
-class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
+class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):  # noqa: UP046
     """A call that is checked and encoded, but not yet enqueued. Other calls can wait for it."""
 
     #: The message that will be enqueued.

@@ -5,22 +5,24 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from dibs.errors import BadTask
 from dibs.execution.steps import steps_here
 from dibs.functions.step_signature import StepSignature
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 #: The function of each name, among those that a module defines once. A run checks the others.
 _ORIGINS: dict[str, str] = {}
 
 
 @overload
-def step(function: F, /, *, name: str | None = None, by: str | Sequence[str] | None = None) -> F: ...
+def step[F: Callable[..., Any]](
+    function: F, /, *, name: str | None = None, by: str | Sequence[str] | None = None
+) -> F: ...
 @overload
-def step(*, name: str | None = None, by: str | Sequence[str] | None = None) -> Callable[[F], F]: ...
+def step[F: Callable[..., Any]](
+    *, name: str | None = None, by: str | Sequence[str] | None = None
+) -> Callable[[F], F]: ...
 def step(
     function: Callable[..., Any] | None = None, /, *, name: str | None = None, by: str | Sequence[str] | None = None
 ) -> Callable[..., Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, Literal, Never, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, Never, Protocol, overload
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -31,7 +31,7 @@ from dibs.model.keyring import KEYRING
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
 from dibs.model.names import check_task_name
-from dibs.model.options import Options, Policy, replace_checked
+from dibs.model.options import Options, Policy
 from dibs.model.tags import check_tag_name, make_tags
 from dibs.process.threads import in_thread
 from dibs.text import migration_hints, notices
@@ -44,11 +44,8 @@ else:
     Selector = lazy_type("dibs.functions.signature", "Selector")
     Signature = lazy_type("dibs.functions.signature", "Signature")
 
-P = ParamSpec("P")
 #: The type that a direct call returns. For an `async` function, it is the coroutine.
-C = TypeVar("C")
 #: The type of a job's result. For an `async` function, it is the awaited value.
-R = TypeVar("R")
 
 
 class _Absent:
@@ -62,7 +59,7 @@ _ABSENT: Any = _Absent()
 
 
 @migration_hints.explain_attributes(migration_hints.TASK_ATTRIBUTES)
-class Task(Generic[P, C, R]):
+class Task[**P, C, R]:
     """A registered function. Calling it runs the function; `enqueue` makes a job of the call."""
 
     #: Whether a call must be awaited.
@@ -209,13 +206,13 @@ class Task(Generic[P, C, R]):
         changed: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
         copied = object.__new__(type(self))
         copied.__dict__.update(self.__dict__)
-        copied.options = replace_checked(self.options, **changed)
+        copied.options = replace(self.options, **changed)
         copied._has_priority |= priority is not None
         if timeout is not _ABSENT:
-            copied.policy = replace_checked(copied.policy, timeout=timeout)
+            copied.policy = replace(copied.policy, timeout=timeout)
             copied._overrides = {**copied._overrides, TIMEOUT: float(copied.policy.timeout or 0)}
         if retries is not _ABSENT:
-            copied.policy = replace_checked(copied.policy, retries=retries)
+            copied.policy = replace(copied.policy, retries=retries)
             copied._overrides = {**copied._overrides, RETRIES: copied.policy.retries}
         if headers is not _ABSENT:
             copied._headers = codec.copy_job_headers(_merge("headers", self._headers, headers))
@@ -384,7 +381,7 @@ def _merge(option: str, earlier: dict[str, Any], given: object) -> dict[str, Any
     return {**earlier, **given}
 
 
-class CoroutineTask(Task[P, Coroutine[Any, Any, R], R]):
+class CoroutineTask[**P, R](Task[P, Coroutine[Any, Any, R], R]):
     """A task with an async `__call__`, so that frameworks know that they must await it."""
 
     is_async = True
@@ -477,6 +474,8 @@ class TaskDecorator(Protocol):
     """The decorator that `@app.task(...)` returns. The jobs of an `async` function get its awaited type."""
 
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, Coroutine[Any, Any, R], R]: ...
+    def __call__[**P, R](
+        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    ) -> Task[P, Coroutine[Any, Any, R], R]: ...
     @overload
-    def __call__(self, function: Callable[P, R], /) -> Task[P, R, R]: ...
+    def __call__[**P, R](self, function: Callable[P, R], /) -> Task[P, R, R]: ...

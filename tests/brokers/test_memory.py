@@ -110,7 +110,6 @@ def test_a_finalizer_can_send_while_its_broker_is_collected():
     assert answers == [None]
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
 def test_a_fork_waits_for_a_transaction_and_the_child_has_its_own_copy(broker):
     begun, is_forking = threading.Event(), threading.Event()
 

@@ -103,7 +103,9 @@ def test_executors_inherit_no_connection_of_dibs_or_django(shared_world, tmp_pat
     assert "the import left" not in worker.log
 
 
-def test_threads_of_the_import_are_named(tmp_path):
+@pytest.mark.parametrize("warnings", ["default", "error"])
+def test_threads_of_the_import_are_named(tmp_path, monkeypatch, warnings):
+    monkeypatch.setenv("PYTHONWARNINGS", f"{warnings}::DeprecationWarning")  # Python warns of a fork beside threads
     shop = Shop(
         tmp_path,
         """
@@ -117,6 +119,7 @@ def test_threads_of_the_import_are_named(tmp_path):
         assert worker.wait(120) == 0
 
     assert worker.log.count("start them in on_start threads=poller\n") == 1
+    assert "could not start" not in worker.log
 
 
 @on_sqlite

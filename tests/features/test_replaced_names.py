@@ -36,7 +36,7 @@ def is_behaviour(value):
 
 def replaced():
     found = set()
-    for owner, (prefix, before) in BEFORE.items():
+    for owner, prefix, before in BEFORE.values():
         for name, value in dict(vars(owner)).items():
             if name in before:
                 is_replaced = value is not before[name] and is_behaviour(before[name])
@@ -55,7 +55,7 @@ with warnings.catch_warnings(action="ignore"):
                 importlib.import_module(name)
 with contextlib.suppress(ImportError):
     import typing_extensions  # msgspec imports it, and it replaces two private functions of `typing`
-BEFORE = {owner: (prefix, dict(vars(owner))) for prefix, owner in namespaces()}
+BEFORE = {id(owner): (owner, prefix, dict(vars(owner))) for prefix, owner in namespaces()}
 """
 
 TASKS = """

@@ -7,7 +7,6 @@ import datetime as dt
 import enum
 import functools
 import os
-import sys
 from decimal import Decimal
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path, PureWindowsPath
@@ -191,9 +190,8 @@ def test_a_wrapped_function_keeps_its_annotations(app, function):
 
 
 def test_an_annotation_may_name_a_class_that_is_defined_later(app):
-    hint = "Later" if sys.version_info >= (3, 14) else "'Later'"
     module = {"app": app, "__name__": "shop"}
-    exec(f"@app.task\ndef year(day: {hint}): return day.year\nfrom datetime import date as Later", module)
+    exec("@app.task\ndef year(day: Later): return day.year\nfrom datetime import date as Later", module)
 
     job = module["year"].enqueue(DAY)
     app.drain()

@@ -28,7 +28,7 @@ def group(error, task="shop.tasks.charge", reason="failed"):
 def real(function, *arguments):
     try:
         function(*arguments)
-    except (LookupError, ExceptionGroup):
+    except LookupError, ExceptionGroup:
         return clip_error(traceback.format_exc())
 
 

@@ -40,7 +40,6 @@ FILE = Path(__file__).with_name("db.sqlite3")
 OPTIONS = {"transaction_mode": "IMMEDIATE"}
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": FILE, "OPTIONS": OPTIONS}}
 """
-#: `django.tasks` needs Django 6, which needs Python 3.12.
 DJANGO_TASKS = """
 from dibs.django import app
 

@@ -33,7 +33,7 @@ def after_main():
     enqueue()
 
 def refuse(thread):
-    raise RuntimeError("can't create new thread at interpreter shutdown")  # as Python 3.12 does
+    raise RuntimeError("can't create new thread at interpreter shutdown")
 
 shared = new_task()
 """

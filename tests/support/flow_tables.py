@@ -5,14 +5,13 @@ from contextlib import closing, contextmanager
 
 from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.table import HoldingFlowTable
-from dibs.brokers.placeholders import SqliteConnection
 from dibs.brokers.sql.flows import pictures
 from dibs.brokers.sql.transitions import Transaction
 
 
 @contextmanager
 def new_table():
-    with closing(sqlite3.connect(":memory:", factory=SqliteConnection)) as connection:
+    with closing(sqlite3.connect(":memory:")) as connection:
         yield HoldingFlowTable(connection)
 
 

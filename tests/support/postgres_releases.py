@@ -31,6 +31,6 @@ def version(folder):
     """Return the major version of the server in a folder, or 0 if the server's user cannot run it."""
     try:
         said = subprocess.check_output([folder / "initdb", "--version"], cwd="/", text=True, **USER)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return 0
     return int(re.search(r"\d+", said)[0])

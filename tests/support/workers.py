@@ -99,7 +99,7 @@ class Worker:
 def _is_template(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/comm").read_bytes() == b"dibs-template\n"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 
@@ -107,5 +107,5 @@ def is_alive(pid: int) -> bool:
     """Tell whether a process runs; a zombie does not."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False

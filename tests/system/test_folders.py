@@ -1,5 +1,6 @@
 """A database is refused in a folder that another machine or a cloud service also writes to."""
 
+import sqlite3
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -103,6 +104,12 @@ if sys.platform == "darwin":
             send()
 
         assert find_filesystem(tmp_path.parent) == "apfs"
+
+
+@pytest.mark.parametrize("name", ["a b.db", "100%25.db", "a#b.db", "é.db", *(["a?b.db"] * (sys.platform != "win32"))])
+def test_the_uri_of_a_path_opens_that_file(tmp_path, name):
+    with closing(sqlite3.connect(f"{file_uri(tmp_path / name)}?mode=rwc", uri=True)):
+        assert [each.name for each in tmp_path.iterdir()] == [name]
 
 
 if sys.platform == "win32":

@@ -120,7 +120,7 @@ def test_a_breakpoint_and_a_decorator_above_the_task_lead_to_their_fixes(project
     project.write(source)
     jobs = [project.enqueue(name) for name in ("halt", "trace", "fail")]
 
-    log = project.burst()
+    log = project.burst("--max-jobs", "1")  # once pdb has quit, it ignores the later breakpoints of its process
 
     assert ['"Debugging a task"' in error_of(job) for job in jobs] == [True, True, False]
     assert log.count("A worker has no terminal") == 4, "in each summary and each traceback"

@@ -78,10 +78,6 @@ def test_signal_handlers_and_the_event_loop_are_restored_and_variables_are_repor
         project.call(
             "do", "os.environ['TOKEN'] = 'hunter2'; sys.setrecursionlimit(900); asyncio.run(asyncio.sleep(0))"
         )
-        for _ in range(2):
-            project.call(
-                "do", "if sys.version_info < (3, 14): (l := asyncio.get_event_loop()).call_soon(id); l.close()"
-            )
 
         project.call("do", "assert os.environ['TOKEN'] and subprocess.call('false') == 1")
         with pytest.raises(JobFailed, match="JobTimeout"):

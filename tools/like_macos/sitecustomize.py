@@ -22,8 +22,6 @@ MISSING = {
     signal: ["pidfd_send_signal", "sigtimedwait", "sigwaitinfo"],
     fcntl: ["F_SETPIPE_SZ", "F_GETPIPE_SZ", "F_SETSIG"],
 }
-if sys.version_info < (3, 13):
-    MISSING[os].append("waitid")
 
 for module, names in MISSING.items():
     for name in names:

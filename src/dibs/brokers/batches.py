@@ -11,15 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, repeat
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 import msgspec
 from msgspec.structs import astuple, replace
 
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Done, Outcome, Run
-
-_T = TypeVar("_T")
 
 #: Fewer jobs cost less as objects.
 SMALLEST_GROUP = 8
@@ -69,26 +67,26 @@ class Columns(msgspec.Struct, frozen=True, array_like=True, gc=False):
         ]
 
 
-class _Sliced(Sequence[_T]):
+class _Sliced[T](Sequence[T]):
     """A sequence that makes an item when it is asked for one."""
 
     __slots__ = ()
 
     @overload
-    def __getitem__(self, place: int) -> _T: ...
+    def __getitem__(self, place: int) -> T: ...
     @overload
-    def __getitem__(self, place: slice) -> Sequence[_T]: ...
-    def __getitem__(self, place: int | slice) -> _T | Sequence[_T]:
+    def __getitem__(self, place: slice) -> Sequence[T]: ...
+    def __getitem__(self, place: int | slice) -> T | Sequence[T]:
         places = range(len(self))
         return self._slice(places[place]) if isinstance(place, slice) else self._item(places[place])
 
-    def __iter__(self) -> Iterator[_T]:
+    def __iter__(self) -> Iterator[T]:
         return map(self._item, range(len(self)))
 
-    def _item(self, place: int) -> _T:
+    def _item(self, place: int) -> T:
         raise NotImplementedError
 
-    def _slice(self, places: range) -> Sequence[_T]:
+    def _slice(self, places: range) -> Sequence[T]:
         return list(map(self._item, places))
 
 
@@ -166,29 +164,29 @@ def _to_done(started: int, ended: int, result: bytes, log: list[str] | None) -> 
     return Done(result, None, Run(started, ended, log or []))
 
 
-class Batch(_Sliced[_T]):
+class Batch[T](_Sliced[T]):
     """Deliveries or outcomes in several parts. Each part is a list or a group."""
 
     __slots__ = ("parts", "total")
 
-    def __init__(self, parts: Sequence[Sequence[_T]]) -> None:
+    def __init__(self, parts: Sequence[Sequence[T]]) -> None:
         self.parts = parts
         self.total = sum(map(len, parts))
 
     def __len__(self) -> int:
         return self.total
 
-    def __iter__(self) -> Iterator[_T]:
+    def __iter__(self) -> Iterator[T]:
         return chain.from_iterable(self.parts)
 
-    def _item(self, place: int) -> _T:
+    def _item(self, place: int) -> T:
         for part in self.parts:
             if place < len(part):
                 return part[place]
             place -= len(part)
         raise IndexError(place)
 
-    def _slice(self, places: range) -> Sequence[_T]:
+    def _slice(self, places: range) -> Sequence[T]:
         if places.step != 1:
             return super()._slice(places)
         pieces, first = [], 0
@@ -201,15 +199,15 @@ class Batch(_Sliced[_T]):
 _GROUPS: tuple[type, ...] = (Group, DoneGroup)
 
 
-def parts_of(batch: Sequence[_T]) -> Sequence[Sequence[_T]]:
+def parts_of[T](batch: Sequence[T]) -> Sequence[Sequence[T]]:
     """Return the lists and groups that make up a sequence."""
     return getattr(batch, "parts", (batch,))
 
 
-def join(*batches: Sequence[_T]) -> Sequence[_T]:
+def join[T](*batches: Sequence[T]) -> Sequence[T]:
     """Return the items of all sequences as one. That is a new list, unless there are groups among them."""
-    parts: list[Sequence[_T]] = []
-    loose: list[_T] = []
+    parts: list[Sequence[T]] = []
+    loose: list[T] = []
     for batch in batches:
         for part in parts_of(batch):
             if type(part) in _GROUPS:
@@ -233,7 +231,7 @@ def with_outcomes(deliveries: Sequence[Delivery], *values: Sequence[Any]) -> Seq
     return join(*parts)
 
 
-def ungrouped(batch: Sequence[_T]) -> Iterator[_T]:
+def ungrouped[T](batch: Sequence[T]) -> Iterator[T]:
     """Yield the items that are in no group. Only these can have keys or a flow, or be redeliveries."""
     for part in parts_of(batch):
         if type(part) not in _GROUPS:

@@ -10,7 +10,7 @@ from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from itertools import islice
-from typing import Literal, TypeVar, get_args
+from typing import Literal, get_args
 
 from dibs.app import Dibs
 from dibs.cli.input.amounts import read_age, read_rate
@@ -50,7 +50,6 @@ from dibs.text.escaping import visible
 #: The width of the table without its names and errors, and the minimum width of an error.
 _TABLE_REST, _LEAST_ERROR = 25, 20
 
-T = TypeVar("T")
 
 DESCRIPTION = """\
 List, replay or drop dead letters: jobs and messages that will not be retried.
@@ -274,7 +273,7 @@ def _queues(app: Dibs, options: argparse.Namespace, *, skips_empty: bool = True)
     return [info.name for info in app.control.queues(*find_queues(app), workers=()) if info.dead or not skips_empty]
 
 
-def _if_there(options: argparse.Namespace, found: Iterable[T]) -> Generator[T]:
+def _if_there[T](options: argparse.Namespace, found: Iterable[T]) -> Generator[T]:
     try:
         yield from found
     except UnknownQueue:
@@ -315,7 +314,7 @@ def _separate_queue(app: Dibs, options: argparse.Namespace) -> None:
 def _is_queue(app: Dibs, name: str) -> bool:
     try:
         return any(info.name == name for info in app.control.queues(check_queue_name(name), workers=()))
-    except (UsageError, AccessRefused):  # no queue of this user can have that name
+    except UsageError, AccessRefused:  # no queue of this user can have that name
         return False
 
 

@@ -80,7 +80,7 @@ def _send_lines(app: Dibs, options: argparse.Namespace) -> None:
                 if ids := Enqueuer(app).send_raw(filter(trimmed, batch), sending):
                     tell("\n".join(ids))
                 done += len(batch)
-    except (DibsError, KeyboardInterrupt):
+    except DibsError, KeyboardInterrupt:
         if done:
             print(f"dibs: Sent standard input up to line {done}.", file=sys.stderr)
         raise

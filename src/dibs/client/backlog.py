@@ -7,12 +7,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from dibs.errors import BrokerBusy, BrokerUnavailable, HandoverUncertain
 from dibs.process.deadlines import within
-
-T = TypeVar("T")
 
 
 class _Overdue(BrokerBusy, BrokerUnavailable):
@@ -26,7 +23,7 @@ class Backlog:
         #: When a call last succeeded, and when one last met an outage, in monotonic time.
         self._answered = self._failed = 0.0
 
-    def from_now(self, call: Callable[[], T], timeout: float) -> Callable[[], T]:
+    def from_now[T](self, call: Callable[[], T], timeout: float) -> Callable[[], T]:
         """Return the call for another thread. In an outage it gets only what is left of `timeout`."""
         called = time.monotonic()
 
@@ -35,7 +32,7 @@ class Backlog:
             left = self._left(max(called, self._answered), timeout)
             try:
                 result = within(left, call)
-            except (BrokerBusy, BrokerUnavailable, HandoverUncertain):
+            except BrokerBusy, BrokerUnavailable, HandoverUncertain:
                 self._failed = time.monotonic()
                 raise
             self._answered = time.monotonic()

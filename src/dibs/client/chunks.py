@@ -5,12 +5,10 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import AsyncIterator, Iterator
-from typing import Generic, Self, TypeVar
+from typing import Self
 
 from dibs.client.streams import Reader
 from dibs.stream import Chunk, Stream, decode_items
-
-T = TypeVar("T")
 
 #: Seconds without an event after which a comment is sent. Proxies close a quiet response, and a server notices a
 #: client that has left only when it writes.
@@ -18,7 +16,7 @@ _QUIET = 15.0
 _COMMENT = b":\n\n"
 
 
-class _Chunks(Generic[T]):
+class _Chunks[T]:
     """What both iterators do when their reader has waited."""
 
     def __init__(self, reader: Reader, stream: Stream[T]) -> None:
@@ -62,7 +60,7 @@ class _Chunks(Generic[T]):
         yield f"event: end\ndata: {reader.cursor.end}\n\n".encode()
 
 
-class ChunkIterator(_Chunks[T]):
+class ChunkIterator[T](_Chunks[T]):
     """Yields the chunks of one stream until its job has ended. See `Job.stream`."""
 
     def __iter__(self) -> Self:
@@ -84,7 +82,7 @@ class ChunkIterator(_Chunks[T]):
                 self._reader.advance(event)
 
 
-class AsyncChunkIterator(_Chunks[T]):
+class AsyncChunkIterator[T](_Chunks[T]):
     """Does as `ChunkIterator`, without blocking the event loop or a thread. See `Job.astream`."""
 
     def __aiter__(self) -> Self:

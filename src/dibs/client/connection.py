@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable, Mapping
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -19,8 +19,6 @@ from dibs.model.url import Address, Login, mask, of_file
 from dibs.system.forks import PerProcess
 from dibs.text import notices
 from dibs.text.escaping import trimmed
-
-T = TypeVar("T")
 
 #: In seconds. SQLite counts its timeout in 31 bits of milliseconds.
 _LONGEST_TIMEOUT = 24 * 86400.0
@@ -129,7 +127,7 @@ class LazyBroker:
                     self._broker = self._connect()
         return self._broker
 
-    def from_now(self, call: Callable[[], T], timeout: float | None = None) -> Callable[[], T]:
+    def from_now[T](self, call: Callable[[], T], timeout: float | None = None) -> Callable[[], T]:
         """Return a call for another thread, for which `handover_timeout` and its own `timeout` have begun."""
         longest = self._handover_timeout
         return self._backlog.from_now(call, longest if timeout is None else min(timeout, longest))

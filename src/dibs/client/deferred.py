@@ -11,7 +11,7 @@ import functools
 from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from dibs.brokers.contract import READ_ON, Broker, CancelAnswer, Merged, PurgeState, QueueInfo, Reading, ignore_batch
 from dibs.client.guard import guarded
@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from dibs.ledger.audit import AuditRecord
     from dibs.model.pauses import PausedTask
     from dibs.outcome import DeadLetter
-
-T = TypeVar("T")
 
 
 class FrameworkTransaction(Protocol):
@@ -63,7 +61,7 @@ class FrameworkTransactions(Protocol):
         """Return the calling thread's open transaction."""
         ...
 
-    def in_thread(self, call: Callable[[], T], /) -> Awaitable[T]:
+    def in_thread[T](self, call: Callable[[], T], /) -> Awaitable[T]:
         """Make a blocking call on the thread that has the calling coroutine's transaction."""
         ...
 
@@ -212,7 +210,7 @@ class DeferredBroker:
 
 
 @guarded
-def _read_in(transaction: FrameworkTransaction, read: Callable[[], T], *, is_optional: bool = False) -> T:
+def _read_in[T](transaction: FrameworkTransaction, read: Callable[[], T], *, is_optional: bool = False) -> T:
     if (connection := transaction.lend()) is None:
         return read()
     context = copy_context()
@@ -220,7 +218,7 @@ def _read_in(transaction: FrameworkTransaction, read: Callable[[], T], *, is_opt
     return context.run(read)
 
 
-def _reading_in(transaction: FrameworkTransaction, read: Callable[..., T]) -> Callable[..., T]:
+def _reading_in[T](transaction: FrameworkTransaction, read: Callable[..., T]) -> Callable[..., T]:
     return lambda *values, **options: _read_in(transaction, functools.partial(read, *values, **options))
 
 

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from dibs.current import watch_here
 from dibs.errors import DibsError
@@ -21,8 +21,6 @@ from dibs.process.interruptions import release_frames
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-F = TypeVar("F", bound=Callable[..., Any])
-C = TypeVar("C", bound=type)
 
 #: The most seconds of one step of a wait. A worker's interruption is that late at most.
 _STEP = 0.25
@@ -30,7 +28,7 @@ _STEP = 0.25
 _IS_COROUTINE = 0x80
 
 
-def guarded(function: F) -> F:
+def guarded[F: Callable[..., Any]](function: F) -> F:
     """Make a function such a boundary."""
 
     @functools.wraps(function)
@@ -47,7 +45,7 @@ def guarded(function: F) -> F:
     return cast("F", call)
 
 
-def guarded_methods(kind: C) -> C:
+def guarded_methods[C: type](kind: C) -> C:
     """Guard each public method of a class. Its coroutines must call those in a thread."""
     for name, method in list(vars(kind).items()):
         if isinstance(method, FunctionType) and not (

@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dibs.client.state import JobReader
 
@@ -31,10 +31,7 @@ class Request(Protocol):
         ...
 
 
-R = TypeVar("R", bound=Request)
-
-
-class Poller(Generic[R]):
+class Poller[R: Request]:
     """The open requests of this process. An app has a thread for as long as it has an entry here.
 
     Args:

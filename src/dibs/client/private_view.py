@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Generator
 from contextlib import closing
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from msgspec.structs import replace
 
@@ -32,16 +32,13 @@ from dibs.outcome import Cause as LetterCause
 from dibs.outcome import DeadLetter
 from dibs.schedules.records import Record
 
-T = TypeVar("T")
-S = TypeVar("S", Selection, JobSelection)
-
 
 def private_view(broker: Broker, private: PrivateTasks) -> Broker:
     """Return the broker as an app with these private tasks sees it."""
     return cast("Broker", _Broker(broker, broker, private))
 
 
-class _View(Generic[T]):
+class _View[T]:
     """Passes on every member that it does not define."""
 
     _whole: T
@@ -57,7 +54,7 @@ class _View(Generic[T]):
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._whole, name, value)
 
-    def _narrow(self, selection: S) -> S:
+    def _narrow[S: (Selection, JobSelection)](self, selection: S) -> S:
         return replace(selection, private_tasks=self._private.names) if selection.tags else selection
 
 

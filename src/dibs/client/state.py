@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from dibs.brokers.contract import Broker, Queue
 from dibs.client.connection import LazyBroker, Locator
@@ -27,9 +27,6 @@ from dibs.process.threads import in_thread, in_timed_thread
 if TYPE_CHECKING:
     from dibs.client.deferred import FrameworkTransactions
     from dibs.schedules.records import Definition
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class JobReader(Protocol):
@@ -125,16 +122,16 @@ class AppState:
 
         return private_view(broker, self.private_tasks)
 
-    async def in_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def in_thread[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Make a blocking call that must see the caller's transaction."""
         call = self.connection.from_now(functools.partial(function, *args, **kwargs))
         return await (in_thread(call) if self.framework is None else self.framework.transactions.in_thread(call))
 
-    async def in_any_thread(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def in_any_thread[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Make a blocking call that needs no transaction of the caller."""
         return await in_thread(self.connection.from_now(functools.partial(function, *args, **kwargs)))
 
-    async def in_timed_thread(self, timeout: float | None, call: Callable[[], T]) -> T:
+    async def in_timed_thread[T](self, timeout: float | None, call: Callable[[], T]) -> T:
         """Do as `in_any_thread` with a deadline."""
         return await in_timed_thread(timeout, self.connection.from_now(call, timeout))
 

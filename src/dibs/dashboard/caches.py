@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import lru_cache, partial
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -19,8 +18,6 @@ from dibs.brokers.contract import QueueInfo
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.ledger.ledger import Ledger
 from dibs.ledger.statistics import MINUTE, Minute
-
-T = TypeVar("T")
 
 #: Seconds for which a count is reused at least, so that concurrent requests share one.
 _FRESH = 0.5
@@ -38,7 +35,7 @@ _MINUTES = 60
 _TASKS_FRESH = 30.0
 
 
-class CountCache(Generic[T]):
+class CountCache[T]:
     """The last count of queues or flows. A million jobs take long, so a slow count runs in the background."""
 
     def __init__(self, count: Callable[[], T], why_late: Callable[[float], str]) -> None:
@@ -122,7 +119,7 @@ class CountsByKey:
         self._cache_for = lru_cache(size)(lambda count, given: CountCache(partial(count, *given), why_late))
         self.forget = self._cache_for.cache_clear
 
-    def get(self, count: Callable[..., T], *arguments: Hashable) -> T:
+    def get[T](self, count: Callable[..., T], *arguments: Hashable) -> T:
         """Return a recent result of this call, which is the key."""
         found: T = self._cache_for(count, arguments).get()
         return found

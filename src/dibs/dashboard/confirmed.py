@@ -9,7 +9,7 @@ from __future__ import annotations
 import base64
 import zlib
 from collections.abc import Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -18,8 +18,6 @@ from dibs.dashboard.page import BadQuery
 from dibs.ledger.job_info import JobSelection, Matches
 from dibs.ledger.ledger import Ledger
 from dibs.operations.batches import in_batches, read_stalled
-
-T = TypeVar("T")
 
 #: The most jobs that a form carries.
 MOST_CARRIED = 50_000
@@ -44,14 +42,14 @@ def write_fields(asked: int, count: int, found: object | None) -> Mapping[str, i
     return {"asked": asked, "count": count, "found": packed if len(packed) <= _FIELD_BYTES else ""}
 
 
-def read_found(form: Form, kind: type[T]) -> T | None:
+def read_found[T](form: Form, kind: type[T]) -> T | None:
     """Return `found` from a question's answer. None if the form is no answer, or does not carry it."""
     if "sure" not in form.fields or not (packed := form.optional("found")):
         return None
     try:
         data = zlib.decompressobj().decompress(base64.urlsafe_b64decode(packed), _JSON_BYTES)
         return msgspec.json.decode(data, type=kind)
-    except (ValueError, zlib.error, msgspec.DecodeError):
+    except ValueError, zlib.error, msgspec.DecodeError:
         raise BadQuery("The form field 'found' is damaged. Nothing was changed. Reload the list.") from None
 
 

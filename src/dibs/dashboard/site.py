@@ -186,7 +186,7 @@ class Site:
         """Return None if a call fails or is slow, so that the other metrics are still served."""
         try:
             return await asyncio.wait_for(self._in_thread(call), _SCRAPE_TIMEOUT)
-        except (TimeoutError, BrokerError):
+        except TimeoutError, BrokerError:
             return None
 
     # Writing
@@ -334,7 +334,7 @@ class Site:
         page = partial(render, token=self._cookies.visitor(request), did=None)
         try:
             return HTMLResponse(await asyncio.wait_for(self._in_thread(page), _TIMEOUT), 400)
-        except (DibsError, TimeoutError):
+        except DibsError, TimeoutError:
             raise error from None
 
     def _refuse(self, request: Request, status: int, text: str) -> Response:

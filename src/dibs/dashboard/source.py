@@ -8,7 +8,7 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable, Collection, Hashable, Iterable
 from contextlib import closing
-from typing import TYPE_CHECKING, TypeVar, Unpack
+from typing import TYPE_CHECKING, Unpack
 
 import msgspec
 
@@ -50,7 +50,6 @@ from dibs.process.cache import Cached, CachedByKey
 if TYPE_CHECKING:
     from dibs.app import Dibs
 
-T = TypeVar("T")
 
 #: The most answers that `history` keeps.
 _ANSWERS = 64
@@ -139,7 +138,7 @@ class DataSource:
         recorded = [] if self.status().no_ledger else self.ledger.minutes(since)
         return self._depths.merge_into(recorded, since)
 
-    def history(self, key: Hashable, read: Callable[[], T]) -> T:
+    def history[T](self, key: Hashable, read: Callable[[], T]) -> T:
         """Return the result of a query of the ledger. A slow one is reused for a while by calls with the same key."""
         self._catch_up()
         return self._answers.get(key, read)
@@ -277,7 +276,7 @@ class DataSource:
     def _read_flow(self, job_id: str) -> FlowInfo | None:
         try:
             flow = self.control.flow(job_id)
-        except (BadName, UnknownJob):
+        except BadName, UnknownJob:
             return None if job_id == job_id.strip() else self._read_flow(job_id.strip())
         return msgspec.structs.replace(flow, causes=list(map(self._redact, flow.causes)))
 

@@ -103,7 +103,7 @@ class Broadcaster:
         """Disconnect all viewers. Call it in the event loop."""
         self._closing.set()
 
-    async def follow(self, view: PageView) -> AsyncGenerator[PageUpdate | None, None]:
+    async def follow(self, view: PageView) -> AsyncGenerator[PageUpdate | None]:
         """Yield the whole state, and then its changes. Yield None at intervals while nothing changes."""
         screen = self._screens.setdefault(view, _Screen())
         if not screen.viewers:

@@ -166,7 +166,7 @@ def pretty(data: bytes) -> str:
         return clip(data[:LONGEST].decode("utf-8", "replace") + data[-LONGEST:].decode("utf-8", "replace"))
     try:
         text = with_labels(json.dumps(json.loads(data), ensure_ascii=False, indent=2))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         try:
             text = data.decode()
         except UnicodeDecodeError:

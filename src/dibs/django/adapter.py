@@ -71,7 +71,7 @@ class TasksApp(DjangoApp):
         name = task.module_path
         known = self.django_tasks.get(name)
         if known is None or known.func is not task.func or name not in self.tasks:
-            declared = getattr(sys.modules.get(task.func.__module__), task.func.__qualname__, None)
+            declared: Any = getattr(sys.modules.get(task.func.__module__), task.func.__qualname__, None)
             if getattr(declared, "func", None) is not task.func:  # `@task` has not returned yet
                 declared = copy_task(task, run_after=None)
             with self._registering.get():

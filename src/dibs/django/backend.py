@@ -70,7 +70,7 @@ class DibsBackend(BaseTaskBackend):
         except UsageError as error:
             raise InvalidTask(str(error)) from None
 
-    def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Result:
+    def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Result:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Store a job and send `task_enqueued`. With a transaction option, the signal follows the commit."""
         self.validate_task(task)
         delay = task.run_after if isinstance(task.run_after, dt.timedelta) else None
@@ -127,7 +127,7 @@ class DibsBackend(BaseTaskBackend):
         try:
             job = self._app.job(job_id)
             info = job.info() if self._app.broker.capabilities.is_ledger_exact else _await_record(job)
-        except (UnknownJob, BadName):
+        except UnknownJob, BadName:
             raise TaskResultDoesNotExist(result_id) from None
         if (task := self._app.django_task(info.task)) is None:
             raise TaskResultDoesNotExist(result_id)

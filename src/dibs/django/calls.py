@@ -12,8 +12,8 @@ import inspect
 import json
 import math
 import re
-import sys
 import typing
+from annotationlib import Format
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from types import SimpleNamespace
@@ -192,12 +192,8 @@ def _resolve(parameter: inspect.Parameter, task: Task, *, include_extras: bool =
 
 
 def _parameters(task: Task) -> list[inspect.Parameter]:
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format  # noqa: PLC0415 -- new in Python 3.14
-
-        options["annotation_format"] = Format.STRING
-    return list(inspect.signature(task.func, **options).parameters.values())[bool(task.takes_context) :]
+    signature = inspect.signature(task.func, annotation_format=Format.STRING)
+    return list(signature.parameters.values())[bool(task.takes_context) :]
 
 
 def copy_task(task: Task, **changes: Any) -> Task:

@@ -300,5 +300,5 @@ def _nodes(path: Path, word: bytes) -> list[ast.AST]:
             return []
         with warnings.catch_warnings(action="ignore"):  # importing the module shows them
             return list(ast.walk(ast.parse(source)))
-    except (OSError, SyntaxError, ValueError):  # such a module cannot be imported either
+    except OSError, SyntaxError, ValueError:  # such a module cannot be imported either
         return []

@@ -174,7 +174,7 @@ def is_dibs(alias: str) -> bool:
     path = str(entry["BACKEND"])
     try:
         return path.startswith("dibs.") or any(base.__name__ == "DibsBackend" for base in import_string(path).__mro__)
-    except (ImportError, AttributeError):  # Django reports it
+    except ImportError, AttributeError:  # Django reports it
         return False
 
 

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, Unpack
+from typing import Any, Unpack
 
 from dibs import BadOption, BadTask, Cron, Dibs, Every, Header, Limit, TaskOptions, Unique
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _MARK = "_dibs_options"
 
 
-def task_options(
+def task_options[F: Callable[..., Any]](
     *,
     tags: str | Header | Sequence[str | Header] | None = None,
     schedule: Cron | Every | None = None,

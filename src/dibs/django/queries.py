@@ -77,7 +77,7 @@ def _execute(execute: Callable[..., Any], sql: Any, params: Any, many: Any, cont
     """Run a query. An interrupt from another thread or greenlet comes without a call of `abandon`."""
     try:
         return execute(sql, params, many, context)
-    except (JobTimeout, JobCancelled):
+    except JobTimeout, JobCancelled:
         connection = context["connection"]
         _cancel(connection)
         if connection.autocommit and _is_active(connection):

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any
 
 from dibs.system.signals import is_stop_blocked
-from dibs.system.thread_stacks import calls, innermost_frames, read_attribute
+from dibs.system.thread_stacks import calls, innermost_frames
 
 
 def is_replacement() -> bool:
@@ -53,7 +53,7 @@ def _find_gunicorn_worker() -> Any:
     for top in innermost_frames().values():
         for frame in reversed(calls(top)):
             if frame.f_code.co_name == "spawn_worker" and frame.f_globals.get("__name__") == "gunicorn.arbiter":
-                return read_attribute(frame, "f_locals")["worker"]
+                return frame.f_locals["worker"]
     return None
 
 

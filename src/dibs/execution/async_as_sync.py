@@ -30,7 +30,7 @@ def as_sync(call: Call) -> Call:
             if arounds:
                 return await await_inside(arounds, job, call.function, call.args, call.kwargs, call.finish)
             return await call.function(*call.args, **call.kwargs)
-        except (Exception, JobInterrupted):
+        except Exception, JobInterrupted:
             if (steps := watch_of(job).steps) is not None:  # the end of the loop would cancel them
                 await steps.await_end(started)
             raise

@@ -14,13 +14,11 @@ from collections.abc import Callable, Coroutine, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 from dibs.errors import UsageError
 from dibs.execution.lifespan import Lifespan
 from dibs.process.threads import resolve, wrap_future
-
-T = TypeVar("T")
 
 #: Set on the thread of `on_this_loop`, and in its jobs. In a sandbox, a job that waits for a result starts a drain.
 CALLER_LOOP: ContextVar[CallerLoop | None] = ContextVar("dibs-caller-loop", default=None)
@@ -34,7 +32,7 @@ class DrainCancelled(asyncio.CancelledError):
     """Ends the drains of a cancelled call. Like Ctrl-C, it costs a job no attempt."""
 
 
-async def on_this_loop(function: Callable[[], T]) -> T:
+async def on_this_loop[T](function: Callable[[], T]) -> T:
     """Call a function that drains, on a new thread and without the caller's context variables."""
     caller, context = CallerLoop(), Context()
     context.run(CALLER_LOOP.set, caller)
@@ -101,7 +99,7 @@ class CallerLoop:
             left.set_result(None)
             self._wait(stopped)
 
-    def run(self, function: Callable[[], Coroutine[Any, Any, T]], context: Context) -> T:
+    def run[T](self, function: Callable[[], Coroutine[Any, Any, T]], context: Context) -> T:
         """Run a coroutine function in a task of its own, and return its result."""
         return self._wait(self._submit(function, context))
 
@@ -134,7 +132,7 @@ class CallerLoop:
                 if self._is_abandoned:
                     raise
 
-    def _submit(self, function: Callable[[], Coroutine[Any, Any, T]], context: Context) -> Future[T]:
+    def _submit[T](self, function: Callable[[], Coroutine[Any, Any, T]], context: Context) -> Future[T]:
         result: Future[T] = Future()
 
         def start() -> None:
@@ -158,7 +156,7 @@ class CallerLoop:
         self._loop.call_soon_threadsafe(start)
         return result
 
-    def _wait(self, *futures: Future[T]) -> T:
+    def _wait[T](self, *futures: Future[T]) -> T:
         while not self._loop.is_closed():
             for done in wait(futures, _POLL, FIRST_COMPLETED).done:
                 return done.result()

@@ -228,7 +228,7 @@ def _run(
             outcome = with_follow_ups(outcome, private.mark(delivery.message), hooks.on_dead)
         elif isinstance(outcome, Released):
             consumer.note([(delivery, Note(interrupted=Run(started, now_ms())))])
-    except (KeyboardInterrupt, SystemExit, DrainCancelled):
+    except KeyboardInterrupt, SystemExit, DrainCancelled:
         consumer.note([(delivery, Note(interrupted=Run(started, now_ms())))])
         raise
     finally:

@@ -118,7 +118,7 @@ def _addressed(logger: logging.Logger, entry: LogEntry) -> list[tuple[logging.Ha
     except Exception:  # noqa: BLE001 -- the app's record factory and filters may raise anything
         handlers[0].handleError(logging.LogRecord(_LOGGER, entry.level, __file__, 0, entry.text, entry.values, None))
         return []
-    # Since Python 3.12, a filter may return another record.
+    # A filter may return another record.
     return [(each, accepted if isinstance(accepted, logging.LogRecord) else record) for each in handlers if accepted]
 
 
@@ -150,5 +150,5 @@ def prints(handler: logging.Handler) -> bool:
         return True
     try:
         return any(os.path.sameopenfile(stream.fileno(), standard) for standard in (1, 2))
-    except (AttributeError, OSError, ValueError):
+    except AttributeError, OSError, ValueError:
         return False

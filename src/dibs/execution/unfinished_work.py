@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 import inspect
 import itertools
-import opcode
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
@@ -170,8 +169,4 @@ def _is_unstarted(value: Any) -> bool:
         return inspect.getgeneratorstate(value) == inspect.GEN_CREATED
     if inspect.iscoroutine(value):
         return inspect.getcoroutinestate(value) == inspect.CORO_CREATED
-    if value.ag_frame is None or value.ag_running:
-        return False
-    if hasattr(value, "ag_suspended"):  # Python 3.12 and later
-        return not value.ag_suspended
-    return bool(value.ag_code.co_code[value.ag_frame.f_lasti] == opcode.opmap["RETURN_GENERATOR"])
+    return inspect.getasyncgenstate(value) == inspect.AGEN_CREATED

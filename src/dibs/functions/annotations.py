@@ -12,6 +12,7 @@ import re
 import sys
 import types
 import typing
+from annotationlib import Format
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from types import SimpleNamespace, UnionType
@@ -43,12 +44,7 @@ class BadAnnotation(NamedTuple):
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Return the signature, also if an annotation names a class that is not defined yet."""
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format  # noqa: PLC0415 -- new in Python 3.14
-
-        options["annotation_format"] = Format.FORWARDREF
-    return inspect.signature(function, **options)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def resolve_all(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, Exception]]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -19,8 +19,6 @@ from dibs.functions.signature import Selector, Signature
 
 if TYPE_CHECKING:
     from dibs.functions.signature import Inputs
-
-_T = TypeVar("_T")
 
 
 def make_signature(
@@ -67,7 +65,7 @@ class _DecoratedSignature(Signature):
     ) -> tuple[list[Any], dict[str, Any]]:
         return self._with_either(lambda each: Signature.decode_each(each, args, kwargs))
 
-    def _with_either(self, use: Callable[[Signature], _T]) -> _T:
+    def _with_either[T](self, use: Callable[[Signature], T]) -> T:
         try:
             return use(self)
         except BadArguments as error:

@@ -119,7 +119,7 @@ def limit_key_of(namespace: str, limit: str, label: str) -> str:
             texts.append(rest[:end])
             rest = rest[end:]
         return Keys(limit=limit, by=_digest(namespace, limit, texts)).limit_key
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
 
 

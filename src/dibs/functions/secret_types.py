@@ -27,7 +27,7 @@ def restore(data: bytes, hint: Any) -> tuple[Any, str]:
     except Exception as error:  # noqa: BLE001 -- a type's own validation runs here, and may raise anything
         try:
             misfit = describe_misfit(hint, codec.decode(data), error, is_private=True)
-        except (msgspec.DecodeError, UnicodeDecodeError, BadArguments):
+        except msgspec.DecodeError, UnicodeDecodeError, BadArguments:
             return None, "is not JSON. A program in another language must encrypt the JSON of the value"
         return None, f"is annotated Secret[{inspect.formatannotation(hint)}], but {misfit}{_name_missing(error)}"
 

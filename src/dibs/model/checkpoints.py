@@ -93,7 +93,7 @@ def read_saved(headers: Mapping[str, Any]) -> Saved:
     """Return a job's checkpoints. An invalid header counts as an empty one."""
     try:
         return msgspec.json.decode(headers.get(CHECKPOINT, UNSAVED), type=Saved)
-    except (msgspec.DecodeError, ValueError, TypeError, RecursionError):
+    except msgspec.DecodeError, ValueError, TypeError, RecursionError:
         return Saved()
 
 
@@ -101,7 +101,7 @@ def read_steps(headers: Mapping[str, Any]) -> SavedSteps:
     """Do as `read_saved` for a job's steps."""
     try:
         return msgspec.json.decode(headers.get(STEPS, UNSAVED), type=SavedSteps)
-    except (msgspec.DecodeError, ValueError, TypeError, RecursionError):
+    except msgspec.DecodeError, ValueError, TypeError, RecursionError:
         return SavedSteps()
 
 

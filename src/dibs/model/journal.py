@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -28,8 +28,6 @@ ITEM_BYTES, JOURNAL_BYTES = 1024 * 1024, 64 * 1024 * 1024
 STEP_TAG = 3
 #: No stream has this name.
 RESULT = ""
-
-_T = TypeVar("_T")
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -132,9 +130,9 @@ def with_offsets(entries: Iterable[bytes], offset: int = 0) -> Iterator[tuple[in
         offset += len(entry)
 
 
-def in_batches(parts: Iterable[tuple[_T, bytes]], most_bytes: int) -> Iterator[list[tuple[_T, bytes]]]:
+def in_batches[T](parts: Iterable[tuple[T, bytes]], most_bytes: int) -> Iterator[list[tuple[T, bytes]]]:
     """Split values with their bytes into lists. A list gets no further one once it has `most_bytes`."""
-    batch: list[tuple[_T, bytes]] = []
+    batch: list[tuple[T, bytes]] = []
     size_bytes = 0
     for part in parts:
         batch.append(part)

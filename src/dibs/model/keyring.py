@@ -144,7 +144,7 @@ def _parse_key(word: str) -> _Key | str:
     found = re.fullmatch(_KEY, word)
     if found is None:
         return _IN_LIST if word.lstrip("\"'").startswith("[") else _INVALID
-    return _Key(base64.urlsafe_b64decode(f"{found[1]}="))
+    return _Key(base64.b64decode(found[1].replace("-", "+").replace("_", "/") + "="))
 
 
 def _check(keys: Sequence[_Key | str], source: str) -> Sequence[_Key]:

@@ -279,7 +279,7 @@ def read_keys(headers: Mapping[str, Any]) -> Keys | None:
         return None
     try:
         keys = msgspec.convert(headers[KEYS], Keys)
-    except (msgspec.ValidationError, UnicodeError, RecursionError):
+    except msgspec.ValidationError, UnicodeError, RecursionError:
         return None
     if keys.more:
         return _shift_max_wait(keys, -1) if _has_valid_limits(keys) else None

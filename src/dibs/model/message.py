@@ -112,7 +112,7 @@ class Message(msgspec.Struct, Value, frozen=True, kw_only=True, omit_defaults=Tr
         """
         try:
             return msgspec.json.decode(self.body)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             import json  # noqa: PLC0415 -- keeps `import dibs` light
 
         try:  # slower, but it also reads UTF-16 and UTF-32, a byte order mark, NaN and half a surrogate pair

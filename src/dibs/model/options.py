@@ -12,10 +12,10 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from copy import copy
-from typing import Any, Literal, TypedDict, TypeVar
+from typing import Any, Literal, TypedDict
 
 import msgspec
-from msgspec.structs import asdict, force_setattr, replace
+from msgspec.structs import force_setattr, replace
 
 from dibs.errors import BadOption
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_integer, check_seconds
@@ -219,14 +219,6 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         if self.at is not None and (check := CHECK_AT.get()) is not None:
             check(filled)
         return filled
-
-
-_Checked = TypeVar("_Checked", Options, Policy)
-
-
-def replace_checked(options: _Checked, **changes: Any) -> _Checked:
-    """Return a copy with other values, and check them. `replace` checks nothing in msgspec 0.19."""
-    return type(options)(**asdict(options) | changes)
 
 
 def split_options(given: Mapping[str, Any]) -> tuple[Options, Policy]:

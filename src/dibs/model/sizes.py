@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sized
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 from dibs.errors import BadOption, MessageTooLarge
 from dibs.model.headers import FLOW, NEEDED, TAGS
 from dibs.model.message import Message
-
-T = TypeVar("T")
 
 #: The calls or ids that one method takes. It ends an endless iterator.
 BATCH_ITEMS = 10_000_000
@@ -27,7 +25,7 @@ _NAME_BYTES = 255
 _SMALL = ({TAGS}, {TAGS, FLOW}, {TAGS, FLOW, NEEDED})
 
 
-def check_batch(items: Iterable[T], what: str) -> list[T]:
+def check_batch[T](items: Iterable[T], what: str) -> list[T]:
     """Return the items as a list, or raise `BadOption` if there are too many."""
     if not (isinstance(items, Sized) and len(items) > BATCH_ITEMS):
         taken = list(islice(items, BATCH_ITEMS + 1))

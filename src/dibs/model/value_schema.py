@@ -5,11 +5,10 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable
 from functools import cache
-from typing import Any, get_type_hints
+from typing import Any, TypedDict, get_type_hints
 
 from pydantic import GetCoreSchemaHandler, TypeAdapter
 from pydantic_core import core_schema
-from typing_extensions import TypedDict  # pydantic refuses that of Python 3.11
 
 #: The types that `shown_fields` converts.
 _SHOWN_AS: dict[object, object] = {bytes: str | None, bytes | None: str | None, dt.timedelta: float}

@@ -127,14 +127,14 @@ def as_tag(value: msgspec.Raw) -> str | None:
         return None
     try:
         return msgspec.json.decode(data, type=str) if data.startswith(b'"') else _compact(value)
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         return None
 
 
 def _compact(value: msgspec.Raw) -> str:
     try:
         return msgspec.json.format(bytes(value), indent=-1).decode("utf-8", "backslashreplace")
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return "…"
 
 

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TypeVar
 
 from msgspec.structs import replace
 
 from dibs.errors import BadOption, UsageError
 from dibs.ledger.job_info import JobInfo, JobSelection, SelectedJob
 from dibs.ledger.ledger import Ledger
-
-T = TypeVar("T")
 
 #: The jobs of one read or one change. Other threads wait for its connection.
 _BATCH = 500
@@ -55,7 +52,7 @@ def read_again(ledger: Ledger, jobs: Sequence[SelectedJob]) -> list[SelectedJob]
     return [SelectedJob.of(found[job.id])._replace(id=job.id) for job in same]
 
 
-def in_batches(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def in_batches[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     """Yield the items in their order."""
     for start in range(0, len(items), _BATCH):
         yield items[start : start + _BATCH]

@@ -26,7 +26,7 @@ def as_text(items: Iterable[bytes], before: str = "") -> str:
     for item in items:
         try:
             part = _decode_text(item)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             line_end = "" if parts[-1][-1:] in {"", "\n"} else "\n"
             part = f"{line_end}{with_labels(item.decode(errors='replace'))}\n"
         if part:

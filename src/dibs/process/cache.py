@@ -5,13 +5,11 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Hashable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from dibs.errors import BrokerBusy
 from dibs.process.interruptions import ensuring
 from dibs.system.blocking import release_if_held
-
-T = TypeVar("T")
 
 #: A value is reused for this multiple of the time that reading took, and for at most so many seconds.
 _FACTOR, _LONGEST = 20.0, 15.0
@@ -19,7 +17,7 @@ _FACTOR, _LONGEST = 20.0, 15.0
 _TIMEOUT = 5.0
 
 
-class Cached(Generic[T]):
+class Cached[T]:
     """Shares an expensive read of the broker between threads."""
 
     def __init__(self, read: Callable[[], T]) -> None:
@@ -51,7 +49,7 @@ class CachedByKey:
         self._size = size
         self._entries: dict[Hashable, Cached[Any]] = {}
 
-    def get(self, key: Hashable, read: Callable[[], T]) -> T:
+    def get[T](self, key: Hashable, read: Callable[[], T]) -> T:
         """Return the value for a key. An expired value is read with the newest `read`."""
         entries = self._entries
         if key not in entries and len(entries) >= self._size:

@@ -13,9 +13,6 @@ import threading
 import time
 from collections.abc import Callable
 from contextvars import ContextVar, copy_context
-from typing import TypeVar
-
-T = TypeVar("T")
 
 #: Seconds that the broker has for each answer, however near the deadline is.
 _ANSWER = 2.0
@@ -26,7 +23,7 @@ _MANY_ANSWERS = 10.0
 _DEADLINE = ContextVar[tuple[int, float]]("dibs_deadline", default=(0, math.inf))
 
 
-def within(timeout: float | None, call: Callable[[], T]) -> T:
+def within[T](timeout: float | None, call: Callable[[], T]) -> T:
     """Make a call whose waits for the broker end after `timeout` seconds. None sets no deadline."""
     if timeout is None:
         return call()

@@ -3,16 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 
-class LazyProperty(Generic[T]):
-    """As `functools.cached_property`, whose lock in Python 3.11 can stay held in a forked child.
-
-    Threads may compute the value at once. They all get the same result.
-    """
+class LazyProperty[T]:
+    """As `functools.cached_property`, but threads that compute the value at once all get the same result."""
 
     def __init__(self, compute: Callable[[Any], T]) -> None:
         self._compute = compute

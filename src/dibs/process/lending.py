@@ -15,11 +15,10 @@ import queue
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError, Future
-from typing import Any, TypeVar
+from typing import Any
 
 from dibs.process.threads import resolve
 
-T = TypeVar("T")
 _Call = Callable[[], Awaitable[Any]]
 
 
@@ -31,7 +30,7 @@ class Lent:
         self._request = request
         self._answers: queue.SimpleQueue[tuple[Any, Exception | None]] = queue.SimpleQueue()
 
-    def wait(self, call: Callable[[], Awaitable[T]]) -> T:
+    def wait[T](self, call: Callable[[], Awaitable[T]]) -> T:
         """Have the lending coroutine await a call. Raises `CancelledError` if that coroutine has ended."""
         self._request(call)
         result: T
@@ -54,7 +53,7 @@ class Lent:
         self._answers.put((None, CancelledError()))
 
 
-async def lend(value: object, function: Callable[[Lent], T]) -> T:
+async def lend[T](value: object, function: Callable[[Lent], T]) -> T:
     """Call a blocking function with the lent value, and with the caller's context variables."""
     import asyncio  # noqa: PLC0415 -- slow to import, and a running loop has it already
 

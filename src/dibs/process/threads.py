@@ -12,7 +12,7 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, ParamSpec, TypeVar
+from typing import TYPE_CHECKING
 
 from dibs.model.names import CALL_THREAD
 from dibs.process.deadlines import within
@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     import asyncio
     from concurrent.futures import Future
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 #: The most threads. Further calls wait for a free one.
 _MOST = 64
@@ -32,22 +30,22 @@ _MOST = 64
 _IDLE_TIMEOUT = 0.05
 
 
-async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+async def in_thread[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function that blocks, without blocking the event loop. It sees the caller's context variables."""
     context = contextvars.copy_context()
     return await _POOL.get().run(lambda: context.run(function, *args, **kwargs))
 
 
-async def in_timed_thread(timeout: float | None, call: Callable[[], T]) -> T:
+async def in_timed_thread[T](timeout: float | None, call: Callable[[], T]) -> T:
     """Do as `in_thread` with a deadline. In an outage, calls without one may occupy all of their own threads."""
     context, pool = contextvars.copy_context(), _POOL if timeout is None else _TIMED_POOL
     return await pool.get().run(lambda: context.run(within, timeout, call))
 
 
-def wrap_future(future: Future[T]) -> asyncio.Future[T]:
+def wrap_future[T](future: Future[T]) -> asyncio.Future[T]:
     """Do as `asyncio.wrap_future`, also under gevent and eventlet.
 
-    Python 3.14 does not wake the loop for a future that another greenlet of its own thread completes.
+    Python does not wake the loop for a future that another greenlet of its own thread completes.
     """
     import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
 
@@ -77,7 +75,7 @@ class Pool:
         self._threads: set[threading.Thread] = set()
         self._idle = 0
 
-    async def run(self, function: Callable[[], T]) -> T:
+    async def run[T](self, function: Callable[[], T]) -> T:
         """Call `function` on one of the threads, or on the caller's if Python cannot start any."""
         from concurrent.futures import Future  # noqa: PLC0415 -- keeps `import dibs` light
 
@@ -89,7 +87,7 @@ class Pool:
     def _submit(self, call: Callable[[], None]) -> bool:
         with self._lock:
             if len(self._calls) >= self._idle and len(self._threads) < _MOST:
-                with contextlib.suppress(RuntimeError):  # Python 3.12 starts no thread in an exit handler
+                with contextlib.suppress(RuntimeError):  # no thread can start
                     thread = threading.Thread(target=self._serve, name=self._name, daemon=self._is_daemon)
                     thread.start()
                     self._threads.add(thread)
@@ -119,7 +117,7 @@ _POOL = PerProcess(lambda: Pool(CALL_THREAD, is_daemon=False))
 _TIMED_POOL = PerProcess(lambda: Pool(CALL_THREAD, is_daemon=False))
 
 
-def resolve(future: Future[T], function: Callable[[], T]) -> None:
+def resolve[T](future: Future[T], function: Callable[[], T]) -> None:
     """Call a function and give its outcome to the future, unless that is cancelled."""
     if future.set_running_or_notify_cancel():
         try:

@@ -204,7 +204,7 @@ def load_zone(name: object) -> dt.tzinfo:
         raise BadOption(f"zone={name!r}: must be the name of an IANA time zone, such as 'Europe/Berlin'.")
     try:
         return zoneinfo.ZoneInfo(name)
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+    except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
         raise BadOption(f"zone={name!r:.80}: {explain_unknown_zone(name)}") from None
 
 

@@ -20,7 +20,7 @@ def _cgroup_quota() -> float | None:
         try:
             if quota := read():
                 return quota
-        except (OSError, ValueError, IndexError):
+        except OSError, ValueError, IndexError:
             continue  # the cgroup has the other version, or is hidden
     return None
 

@@ -92,5 +92,8 @@ def disk_space(path: Path) -> DiskSpace:
 
 def file_uri(path: Path) -> str:
     """Return the URI of an absolute path with an empty authority, which SQLite needs even for a network path."""
-    uri = path.as_uri()
-    return uri if uri.startswith("file:///") else uri.replace("file://", "file:////", 1)
+    if sys.platform == "win32":
+        uri = path.as_uri()
+        return uri if uri.startswith("file:///") else uri.replace("file://", "file:////", 1)
+    else:  # noqa: RET505 -- `as_uri` would import `urllib.request`, and with it `ssl` and `email`
+        return "file://" + str(path).replace("%", "%25").replace("?", "%3F").replace("#", "%23")

@@ -22,6 +22,7 @@ if sys.platform == "linux":
     import ctypes
     import os
     import traceback
+    import warnings
     from contextlib import suppress
     from os import fork, waitpid  # bound, like `sleep`, before gevent can patch them
     from pathlib import Path
@@ -48,7 +49,9 @@ if sys.platform == "linux":
 
         It leads a new session, and is a child of this process's parent, which must have called `adopt_orphans`.
         """
-        if between := fork():
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # about other threads
+            between = fork()  # as an error, that warning would be raised although the child exists
+        if between:
             with suppress(ChildProcessError):  # the program ignores SIGCHLD, or reaps all its children
                 waitpid(between, 0)
             return False

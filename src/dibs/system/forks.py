@@ -14,9 +14,6 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 #: MADV_WIPEONFORK, which the module `mmap` does not name. Source: madvise(2), since Linux 4.14.
 _WIPE_ON_FORK = 18
@@ -39,7 +36,7 @@ def _map_wiped_word() -> memoryview | None:
 _KNOWN_PID = _map_wiped_word()
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value of which each process has its own, made at first use. Thread-safe.
 
     A child keeps its parent's value alive, so that no finalizer closes anything that the parent uses.

@@ -65,7 +65,7 @@ if sys.platform == "linux":
         try:
             os.kill(pid, 0)
             return not is_listed(pid) or _read_stat(pid)[1][:1] != ["Z"]
-        except (ProcessLookupError, FileNotFoundError):
+        except ProcessLookupError, FileNotFoundError:
             return False
 
     def is_stopped(pid: int) -> bool:
@@ -88,7 +88,7 @@ if sys.platform == "linux":
         """Return the resident set size of a process, or 0 if it is unknown."""
         try:
             return _resident(Path(f"/proc/{pid}/statm").read_bytes())
-        except (OSError, IndexError):
+        except OSError, IndexError:
             return 0
 
     class MemoryGauge:
@@ -170,7 +170,7 @@ else:
         psutil = _psutil()
         try:
             return str(psutil.Process(pid).status())
-        except (psutil.Error, OSError):
+        except psutil.Error, OSError:
             return None
 
     def reports_memory() -> bool:
@@ -182,7 +182,7 @@ else:
         psutil = _psutil()
         try:
             return int(psutil.Process(pid).memory_info().rss)
-        except (psutil.Error, OSError):
+        except psutil.Error, OSError:
             return 0
 
     class MemoryGauge:

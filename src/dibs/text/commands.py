@@ -23,7 +23,7 @@ MANAGE_VARIABLE = "_DIBS_MANAGE"
 REQUIREMENTS = {
     "dashboard": ("jinja2>=3.1", "starlette>=0.40", "uvicorn>=0.30"),
     "otel": ("opentelemetry-api>=1.25",),
-    "postgres": ("psycopg[binary]>=3.2.1",),
+    "postgres": ("psycopg[binary]>=3.3.6",),
     "rabbitmq": ("pika>=1.5.2,<1.6",),
     "secrets": ("cryptography>=42",),
     "sentry": ("sentry-sdk>=2.0.1",),

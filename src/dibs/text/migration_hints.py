@@ -7,10 +7,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NoReturn, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-R = TypeVar("R")
+from typing import Any, NoReturn
 
 #: Maps space-separated names to their replacement.
 Advice = Mapping[str, str]
@@ -101,7 +98,7 @@ def advise(keywords: Iterable[str], special: Advice | None = None) -> str:
     return "".join(f" Instead of {name}=, use {way}." for name, way in ways.items() if way)
 
 
-def explain_attributes(advice: Advice) -> Callable[[R], R]:
+def explain_attributes[R](advice: Advice) -> Callable[[R], R]:
     """Add hints to a class for these missing attributes. `__getattr__` would slow down all other attributes."""
 
     def decorate(kind: Any) -> Any:
@@ -126,7 +123,7 @@ class _Missing:
         raise AttributeError(self._message)
 
 
-def explain_options(method: Callable[P, R]) -> Callable[P, R]:
+def explain_options[**P, R](method: Callable[P, R]) -> Callable[P, R]:
     """Add the replacement to the `TypeError` for a keyword that the method does not take."""
 
     @functools.wraps(method)
@@ -141,7 +138,7 @@ def explain_options(method: Callable[P, R]) -> Callable[P, R]:
     return explaining
 
 
-def explain_status(method: Callable[P, R]) -> Callable[P, R]:
+def explain_status[**P, R](method: Callable[P, R]) -> Callable[P, R]:
     """Apply `check_status` to each call of a method."""
 
     @functools.wraps(method)

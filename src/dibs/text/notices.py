@@ -7,12 +7,8 @@ import warnings
 from collections.abc import Callable
 from contextvars import ContextVar
 from types import FrameType
-from typing import ParamSpec, TypeVar
 
 from dibs.text.escaping import visible
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 #: The file, line and module of the code that called dibs, for work that continues in another thread.
 _CALLER: ContextVar[tuple[str, int, str] | None] = ContextVar("dibs_caller", default=None)
@@ -27,7 +23,7 @@ def warn(text: str) -> None:
         warnings.warn_explicit(visible(text), UserWarning, file, line, module)
 
 
-def from_here(function: Callable[P, R]) -> Callable[P, R]:
+def from_here[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Return the function for `in_thread`, so that its warnings point at the line that is calling dibs now."""
     frame, _ = _find_caller()
     caller = frame.f_code.co_filename, frame.f_lineno, frame.f_globals.get("__name__", "")
@@ -40,7 +36,7 @@ def from_here(function: Callable[P, R]) -> Callable[P, R]:
 
 
 def _find_caller() -> tuple[FrameType, int]:
-    frame, level = sys._getframe(1), 1  # noqa: SLF001 -- `skip_file_prefixes` needs Python 3.12
+    frame, level = sys._getframe(1), 1  # noqa: SLF001 -- documented
     while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("dibs."):
         frame, level = frame.f_back, level + 1
     return frame, level

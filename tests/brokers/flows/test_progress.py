@@ -7,7 +7,6 @@ from contextlib import closing
 from dibs import Progress
 from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.table import HoldingFlowTable
-from dibs.brokers.placeholders import SqliteConnection
 from tests.brokers.flows.model import fan_out
 from tests.support.flow_tables import new_table
 
@@ -59,7 +58,7 @@ def test_deep_nesting_needs_no_recursion():
 
 def test_a_nested_fan_out_and_a_read_cost_the_same_among_many_children():
     def instructions(size):
-        with closing(sqlite3.connect(":memory:", factory=SqliteConnection)) as connection:
+        with closing(sqlite3.connect(":memory:")) as connection:
             table, counted = HoldingFlowTable(connection), []
             table.apply([fan_out("root", [f"m{number}" for number in range(size)])])
             connection.set_progress_handler(lambda: counted.append(1), 1)

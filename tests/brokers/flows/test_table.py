@@ -10,7 +10,6 @@ from dibs.brokers.flows import listing, reading, records, statements
 from dibs.brokers.flows.contract import Cause, Count, FlowSummary, LinkedJob
 from dibs.brokers.flows.records import FlowRecord, following
 from dibs.brokers.flows.table import FlowTable, HoldingFlowTable
-from dibs.brokers.placeholders import SqliteConnection
 from dibs.brokers.tables import schema
 from dibs.ledger.job_info import Progress
 from dibs.model.flows import InputEnd, Stencil, with_membership
@@ -20,7 +19,7 @@ from tests.support.flow_tables import member
 
 @pytest.fixture
 def connection():
-    with closing(sqlite3.connect(":memory:", factory=SqliteConnection)) as connection:
+    with closing(sqlite3.connect(":memory:")) as connection:
         yield connection
 
 
@@ -32,7 +31,7 @@ def table(connection):
 
 @pytest.fixture
 def holding():
-    with closing(sqlite3.connect(":memory:", factory=SqliteConnection)) as connection:
+    with closing(sqlite3.connect(":memory:")) as connection:
         yield HoldingFlowTable(connection)
 
 
@@ -216,7 +215,7 @@ def test_a_dump_of_a_half_forgotten_flow_does_not_revive_a_skipped_job(holding):
 
 def test_the_end_of_a_member_costs_the_same_in_a_large_flow():
     def instructions(size):
-        with closing(sqlite3.connect(":memory:", factory=SqliteConnection)) as connection:
+        with closing(sqlite3.connect(":memory:")) as connection:
             table, counted = HoldingFlowTable(connection), []
             table.apply(batch(size))
             connection.set_progress_handler(lambda: counted.append(1), 1)

@@ -8,7 +8,6 @@ from contextlib import closing
 
 import pytest
 
-from dibs.brokers.placeholders import SqliteConnection
 from dibs.brokers.tables import schema
 from dibs.brokers.tables.ledger import queue_stats
 from dibs.ledger.periods import DAY
@@ -35,7 +34,7 @@ _NAMES = {
 @pytest.fixture
 def connection() -> Iterator[sqlite3.Connection]:
     """A file's tables, in memory."""
-    with closing(sqlite3.connect(":memory:", isolation_level=None, factory=SqliteConnection)) as made:
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as made:
         schema.create(made)
         yield made
 

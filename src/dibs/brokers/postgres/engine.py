@@ -116,7 +116,7 @@ class PostgresEngine(Engine):
                 return True
         except BrokerBusy:
             return True  # another thread is using it
-        except (AccessRefused, BrokerUnavailable):
+        except AccessRefused, BrokerUnavailable:
             return False
 
     def examine(self, *, is_deep: bool) -> Diagnostics:  # noqa: ARG002

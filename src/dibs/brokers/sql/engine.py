@@ -11,7 +11,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 from dibs.brokers.contract import Capabilities, Consumer
 from dibs.brokers.sql.rows import MAX_BODY_BYTES, NewJobs
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from dibs.brokers.tables.ledger.queue_stats import Begun
     from dibs.model.diagnostics import Diagnostics
 
-_T = TypeVar("_T")
 
 #: The default capabilities. An engine replaces the values in which it differs.
 CAPABILITIES = Capabilities(
@@ -167,7 +166,7 @@ class Session(Protocol):
         """Make later queries also find the queues that are not listed. Called if the list cannot be written."""
         return
 
-    def deleting(self, delete: Callable[[int], _T], most: int) -> _T:
+    def deleting[T](self, delete: Callable[[int], T], most: int) -> T:
         """Call `delete` with the number of jobs that it may change: `most`, or fewer while space is short."""
         return delete(most)
 

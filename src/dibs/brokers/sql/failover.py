@@ -10,13 +10,9 @@ import functools
 import math
 import time
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
 
 from dibs.errors import BrokerUnavailable
 from dibs.process.deadlines import limited, within
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 #: Seconds before each attempt after the second.
 _PAUSE = 0.1
@@ -31,17 +27,17 @@ class Disconnected(BrokerUnavailable):
     patience = 0.0
 
 
-def repeatable(step: Callable[P, T]) -> Callable[P, T]:
+def repeatable[**P, T](step: Callable[P, T]) -> Callable[P, T]:
     """Mark a step that only reads, or has the same effect and the same answer when it runs twice."""
     return _repeating(step, is_idempotent=True)
 
 
-def at_most_once(step: Callable[P, T]) -> Callable[P, T]:
+def at_most_once[**P, T](step: Callable[P, T]) -> Callable[P, T]:
     """Mark a step that ends with its only commit. It is repeated only if it has certainly not committed."""
     return _repeating(step, is_idempotent=False)
 
 
-def _repeating(step: Callable[P, T], *, is_idempotent: bool) -> Callable[P, T]:
+def _repeating[**P, T](step: Callable[P, T], *, is_idempotent: bool) -> Callable[P, T]:
     @functools.wraps(step)
     def call(*args: P.args, **kwargs: P.kwargs) -> T:
         began, longest, pause = time.monotonic(), limited(math.inf), 0.0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -11,10 +10,8 @@ from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.workers import Worker
 from dibs.schedules.registrations import Registration
 
-_R = TypeVar("_R", bound=Registration)
 
-
-class KnownRegistrations(Generic[_R]):
+class KnownRegistrations[R: Registration]:
     """What one session has read. Begins no transaction.
 
     Args:
@@ -23,12 +20,12 @@ class KnownRegistrations(Generic[_R]):
         kind: the type of the registrations.
     """
 
-    def __init__(self, statement: str, kind: type[_R]) -> None:
+    def __init__(self, statement: str, kind: type[R]) -> None:
         self._statement = statement
         self._kind = kind
-        self._known: dict[tuple[Worker, int | None], _R] = {}
+        self._known: dict[tuple[Worker, int | None], R] = {}
 
-    def read(self, session: Session, prefix: str) -> dict[tuple[Worker, int | None], _R]:
+    def read(self, session: Session, prefix: str) -> dict[tuple[Worker, int | None], R]:
         """Return the registrations of the live workers, by worker and revision."""
         while True:
             ids = json.dumps([worker.id for worker, _ in self._known])

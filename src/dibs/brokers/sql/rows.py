@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import chain, groupby
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -101,7 +101,6 @@ _PACKER = msgspec.msgpack.Encoder()
 #: The body is a bytearray. For other types than that, text and numbers, sqlite3 searches for an adapter, which takes
 #: longer than the copy.
 Alike = tuple[tuple[Any, ...], list[Any]]
-_Row = TypeVar("_Row", bound=MessageRow)
 _TIMES = ("enqueued", "due", "expires", "unknown_since", "started", "ended")
 
 
@@ -253,7 +252,7 @@ def to_dead_row(message: Message, letter: DeadLetter, prefix: str) -> JobRow:
     return row
 
 
-def shift(row: _Row, ms: int) -> _Row:
+def shift[Row: MessageRow](row: Row, ms: int) -> Row:
     """Return a row whose times are later by `ms`. See `JobTable.skew`."""
     if not ms:
         return row
@@ -311,7 +310,7 @@ def read_object(text: str) -> dict[str, Any]:
     try:
         value = _OBJECT.decode(text)
         _PACKER.encode(value)  # the format for executors, which has no integers over 64 bits
-    except (msgspec.DecodeError, RecursionError, OverflowError):
+    except msgspec.DecodeError, RecursionError, OverflowError:
         return {"dibs-unreadable": text}
     may_be_deep = len(text) > 2 * HEADER_DEPTH and text.count("{") + text.count("[") > HEADER_DEPTH
     return {"dibs-unreadable": text} if may_be_deep and _is_deep(value) else value

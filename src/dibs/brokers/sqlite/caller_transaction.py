@@ -13,7 +13,6 @@ from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
-from dibs.brokers.placeholders import adapt
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sqlite.enqueueing import choose_inserter, insert_each, outcome_of
@@ -114,7 +113,7 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
     """Insert jobs in the connection's transaction. See `SqliteEngine.send_in`."""
     cursor = connection.cursor()
     cursor.row_factory = None  # the caller's may make anything of a row
-    inserter = choose_inserter(adapt(connection, cursor), [jobs])
+    inserter = choose_inserter(cursor, [jobs])
     with translated(path):
         _check_file(connection, path)
         if sqlite3.sqlite_version_info < _SAFE_CHECKPOINTS:
@@ -133,7 +132,7 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
                 (error,) = insert_each(cursor, inserter, [jobs], path)
             if error is not None:
                 raise error
-        except (DibsError, sqlite3.Error):
+        except DibsError, sqlite3.Error:
             if has_begun:
                 connection.rollback()
             raise

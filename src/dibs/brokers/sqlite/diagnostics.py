@@ -18,7 +18,6 @@ from pathlib import Path
 
 import msgspec
 
-from dibs.brokers.placeholders import SqliteConnection
 from dibs.brokers.sql.workers import Worker, read_all, receipts_of
 from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path
 from dibs.brokers.sqlite.storage import migration
@@ -118,9 +117,7 @@ def examine_file(path: Path, *, is_allowed: bool, is_deep: bool) -> SqliteDiagno
 
 
 def _open(path: Path) -> sqlite3.Connection:
-    connection = sqlite3.connect(
-        f"{file_uri(path)}?mode=rw", uri=True, timeout=_TIMEOUT, isolation_level=None, factory=SqliteConnection
-    )
+    connection = sqlite3.connect(f"{file_uri(path)}?mode=rw", uri=True, timeout=_TIMEOUT, isolation_level=None)
     connection.execute("PRAGMA query_only = 1")
     connection.execute("PRAGMA wal_autocheckpoint = 0")
     return connection
@@ -163,7 +160,7 @@ def _backlog(shm: Path) -> int | None:
         page, frames, copied = (
             int(struct.unpack_from(form, ran.stdout, at)[0]) for form, at in (("=H", 14), ("=I", 16), ("=I", 96))
         )
-    except (OSError, subprocess.SubprocessError, struct.error):
+    except OSError, subprocess.SubprocessError, struct.error:
         return None
     return max(0, frames - copied) * ((65536 if page == 1 else page) + 24)
 

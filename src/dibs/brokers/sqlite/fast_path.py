@@ -17,7 +17,6 @@ from typing import Any
 
 from msgspec.structs import astuple
 
-from dibs.brokers.placeholders import SqliteConnection
 from dibs.brokers.sql import rows
 from dibs.brokers.tables import tags
 from dibs.brokers.tables.connection import Connection
@@ -43,7 +42,7 @@ _INSERT_BODY = "INSERT OR REPLACE INTO dibs_bodies (job, body) VALUES (?, ?)"
 _TAKEN = "SELECT +id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"
 
 
-class JobConnection(SqliteConnection):
+class JobConnection(sqlite3.Connection):
     """A connection on which `SqliteJobTable` can finish many jobs with one statement."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:

@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from itertools import chain
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from dibs.brokers.sql.workers import Worker
     from dibs.brokers.sqlite.tables.job_table import SqliteJobTable
 
-_T = TypeVar("_T")
 _STATUS = msgspec.json.Decoder(WorkerInfo)
 
 
@@ -87,7 +86,7 @@ class SqliteSession(Session):
     def _read_status(self, worker: Worker) -> WorkerInfo | None:
         try:
             return _STATUS.decode(snapshot_path(self._store.directory, worker.id).read_bytes())
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return None
 
     def check(self) -> None:
@@ -98,7 +97,7 @@ class SqliteSession(Session):
         if is_thorough or os.getpid() in writers(self._store.path):
             deadlocks.refuse_deadlock(self._store.path)
 
-    def deleting(self, delete: Callable[[int], _T], most: int) -> _T:
+    def deleting[T](self, delete: Callable[[int], T], most: int) -> T:
         return space.deleting(self._connection, delete, most)
 
     def erase_deleted(self) -> None:

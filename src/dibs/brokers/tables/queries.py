@@ -610,7 +610,7 @@ def _note_of_large(result_bytes: int, note: str | None) -> str:
 def _to_checkpoints(headers: dict[str, Any]) -> dict[str, Any]:
     try:
         return {name: msgspec.json.decode(value) for name, value in read_saved(headers).values.items()}
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return {}
 
 

@@ -65,7 +65,7 @@ def read_headers(stored: str | None) -> dict[str, Any]:
     """Decode the column `headers`. Invalid JSON counts as no headers."""
     try:
         return _HEADERS.decode(stored) if stored else {}
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return {}
 
 

@@ -5,12 +5,9 @@ from __future__ import annotations
 import argparse
 import math
 from collections.abc import Callable
-from typing import TypeVar
 
 from dibs.errors import BadOption
 from dibs.model.parsing.amounts import TypedRate, parse_duration, parse_rate, parse_seconds
-
-_Value = TypeVar("_Value")
 
 #: In seconds. A longer wait means the same, but overflows in system calls.
 LONGEST_WAIT = 10**9
@@ -49,7 +46,7 @@ def read_rate(text: str) -> TypedRate:
     return _read(parse_rate, text)
 
 
-def _read(parse: Callable[[str], _Value], text: str) -> _Value:
+def _read[Value](parse: Callable[[str], Value], text: str) -> Value:
     try:
         return parse(text)
     except BadOption as error:

@@ -221,7 +221,7 @@ def confirm(options: argparse.Namespace, question: str) -> bool:
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)  # stdout may be a file that a program reads
     try:
         return trimmed(input()).lower() in {"y", "yes"}
-    except (EOFError, UnicodeDecodeError):
+    except EOFError, UnicodeDecodeError:
         return False
 
 

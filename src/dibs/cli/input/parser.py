@@ -40,7 +40,6 @@ class Parser(argparse.ArgumentParser):
         #: Whether this parses `dibs` itself, whose help ends with the place of the manual.
         self.is_main = False
         self._words: Sequence[str] = ()
-        self._negative_number_matcher = re.compile(r"-\.?\d")  # before Python 3.14, -1e5 counts as an option
 
     def add_argument(self, *names: Any, **settings: Any) -> argparse.Action:
         """Add an argument whose values are cleaned before they are read. That includes a default that is text."""
@@ -66,7 +65,6 @@ class Parser(argparse.ArgumentParser):
             self._words = args or ()
         self._suggest_quotes(args or [])
         self._suggest_state(args or [])
-        # Ordinary parsing comes first: before Python 3.12, intermixed parsing drops a leading "--".
         options, rest = super().parse_known_args(args, namespace)
         if not rest or not self._may_intermix:
             return options, rest
@@ -107,11 +105,11 @@ class Parser(argparse.ArgumentParser):
             return False
         return not words or words[0].startswith("-") or "=" in words[0]  # any other word may be a misspelt command
 
-    def format_help(self) -> str:
+    def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
         """Return the help. The manual's path is not in the epilog, where argparse would expand a `%` in it."""
         from dibs.text.manual import describe_manual  # noqa: PLC0415 -- keeps the commands fast
 
-        return super().format_help() + (f"\n{describe_manual()}" if self.is_main else "")
+        return super().format_help(formatter) + (f"\n{describe_manual()}" if self.is_main else "")
 
     def error(self, message: str) -> NoReturn:
         """Print the usage and the message, and exit with 2."""

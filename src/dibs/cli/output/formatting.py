@@ -85,7 +85,7 @@ def pretty(body: bytes) -> str:
     """Return a body as text, indented if it is JSON."""
     try:
         return with_labels(msgspec.json.format(body, indent=2).decode())  # preserves names, numbers and order
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+    except msgspec.DecodeError, RecursionError, UnicodeDecodeError:
         return body.decode("utf-8", "backslashreplace")
 
 

@@ -18,7 +18,13 @@ USE_BASE64 = (
     "the bytes, and annotate their field as plain bytes, with no serializer"
 )
 _SCALARS = frozenset((str, int, float, bool, type(None)))
-_DECODINGS = (bytes, base64.b64decode, base64.urlsafe_b64decode, binascii.unhexlify)
+_FROM_URL_SAFE = bytes.maketrans(b"-_", b"+/")
+_DECODINGS = (
+    bytes,
+    base64.b64decode,
+    lambda text: base64.b64decode(text.translate(_FROM_URL_SAFE)),
+    binascii.unhexlify,
+)
 
 
 def find_bytes(root: Any, is_skipped: Callable[[type], bool] = lambda _: False) -> Iterator[tuple[bytes, str]]:

@@ -69,7 +69,7 @@ def write_value(value: Any) -> Any:
         raise refuse_value(value)
     try:
         adapter = adapter_of_class(type(value))
-    except (TypeError, RuntimeError):  # a class that is not a type of values, or a model of pydantic 1
+    except TypeError, RuntimeError:  # a class that is not a type of values, or a model of pydantic 1
         raise refuse_value(value) from None
     return adapter.dump_python((value,), mode="json")[0]
 
@@ -143,9 +143,10 @@ def _find_change(model: Any, again: Any) -> str:
             return f"the field {field} is a secret, which pydantic does not write. {_REVEAL_FIELD}"
         if (parts := _pair_parts(sent, read)) is not None:
             declared = getattr(type(sent), "model_fields", {})
-            for step, *pair in parts:
+            for step, part, other in parts:
                 own = declared.get(step[1:])
-                pending.append((field + step, *pair, may_be_bytes if own is None else _has_bytes(own.annotation)))
+                has_bytes = may_be_bytes if own is None else _has_bytes(own.annotation)
+                pending.append((field + step, part, other, has_bytes))
         elif may_be_bytes and isinstance(sent, bytes) and isinstance(read, str) and read.encode() != sent:
             return f"the bytes in {field} would arrive as encoded text. Annotate them as plain bytes, not in a union"
         elif sent != read and (sent is None or type(sent) in _JSON_SCALARS or type(read) not in _JSON_SCALARS):

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from msgspec.structs import replace
 
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from dibs.ledger.ledger import Ledger
 
 Source = Literal["cli", "top", "dashboard", "code", "worker"]
-Count = TypeVar("Count", bound=int | None)
 
 #: The most targets of a record, and the most characters of each of its texts.
 _MOST_TARGETS, _LONGEST_TEXT = 20, 300
@@ -123,7 +122,7 @@ def record(
         actor.records[action] = broker, made if earlier is None else _merge(earlier[1], made)
 
 
-def counted(
+def counted[Count: int | None](
     broker: Broker, action: str, targets: Iterable[str], act: Callable[[], Count], *, details: str = ""
 ) -> Count:
     """Call `act`, and record and return its count, if any. It works in batches, so Ctrl-C leaves a record too."""
@@ -210,7 +209,7 @@ def _process_user() -> str | None:
         import getpass  # noqa: PLC0415 -- commands that record nothing do not need it
 
         return os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError, ImportError):  # a container may run under a number without a name
+    except KeyError, OSError, ImportError:  # a container may run under a number without a name
         return None
 
 

@@ -74,5 +74,5 @@ def describe_namespaces(queues: Iterable[str]) -> str:
 def _ask(count: Callable[[], int | None]) -> int | None:
     try:
         return count()
-    except (BrokerError, UsageError):  # on RabbitMQ: no worker runs, or gevent has no thread for the query
+    except BrokerError, UsageError:  # on RabbitMQ: no worker runs, or gevent has no thread for the query
         return None

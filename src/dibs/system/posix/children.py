@@ -108,7 +108,7 @@ class ProcessGroup:
         self._is_killed = True
         try:
             os.killpg(self.pid, signal.SIGKILL)
-        except (ProcessLookupError, PermissionError):  # the second is the answer of macOS for a group of zombies
+        except ProcessLookupError, PermissionError:  # the second is the answer of macOS for a group of zombies
             return False
         return True
 
@@ -117,7 +117,7 @@ class ProcessGroup:
         flags = 0 if is_waiting else os.WNOHANG
         if sys.platform == "linux":
             has_exited = os.waitid(os.P_PID, self.pid, flags | os.WEXITED | os.WNOWAIT) is not None
-        else:  # macOS has no `waitid` before Python 3.13, but the guardian keeps the group's number in use
+        else:  # the guardian keeps the group's number in use
             has_exited = self._collect(flags) is not None
         return has_exited
 

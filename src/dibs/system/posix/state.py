@@ -51,7 +51,7 @@ class SavedDirectory:
         """Make it the working directory. Return False if that is impossible."""
         try:
             os.fchdir(self._descriptor)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
         return True
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
-from typing import TypeVar
 
 import msgspec
 
@@ -13,8 +12,6 @@ from dibs.tools.chaos.account import Account
 from dibs.tools.chaos.plan import FaultKind, PlannedFault, PlannedJob, order_id
 from dibs.tools.chaos.processes import Post, Processes
 from dibs.tools.chaos.server import Server
-
-T = TypeVar("T")
 
 #: Seconds after which RabbitMQ has stored a run's checkpoint. Few runs would last that long by chance.
 _STORED_AFTER = 5.5
@@ -132,7 +129,7 @@ class FaultInjector:
         return _pick(fault, busy or awake)
 
 
-def _pick(fault: PlannedFault, those: Sequence[T]) -> T | None:
+def _pick[T](fault: PlannedFault, those: Sequence[T]) -> T | None:
     return those[int(fault.pick * len(those))] if those else None
 
 

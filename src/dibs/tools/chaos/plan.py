@@ -9,7 +9,7 @@ import itertools
 import math
 import random
 from collections.abc import Iterable, Iterator
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -22,7 +22,6 @@ _FLOWS_PER_KEY = 40
 #: With `--limits`: the number of keys, and how many jobs of each may run at a time.
 KEYS, LIMIT = 20, 2
 
-K = TypeVar("K", bound=str)
 
 #: What a job does. `flaky` fails on its first run. `hopeless` always fails, so it becomes a dead letter. `killer`
 #: kills its executor once, and `poison` kills it on every run. `saving` works through items, and saves a checkpoint
@@ -303,7 +302,7 @@ def orders_by_id(plan: Plan, run: str) -> dict[str, PlannedJob]:
     }
 
 
-def _deal(dice: random.Random, counts: dict[K, int]) -> Iterator[K]:
+def _deal[K: str](dice: random.Random, counts: dict[K, int]) -> Iterator[K]:
     """Yield kinds endlessly from shuffled decks, so that no kind is rare by chance."""
     while True:
         deck = [kind for kind, count in counts.items() for _ in range(count)]

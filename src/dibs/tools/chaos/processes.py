@@ -131,7 +131,7 @@ class Processes:
         pid = self._living[worker].pid
         try:
             return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return []
 
     # Faults

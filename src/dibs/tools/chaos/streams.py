@@ -89,7 +89,7 @@ class StreamReaders:
                     if chunk.start < len(seen):
                         self._replaced.add(job)
                     seen[chunk.start :], after = chunk.items, chunk.id
-            except (BrokerUnavailable, BrokerBusy, UnknownJob):  # a killed producer may not have recorded the job
+            except BrokerUnavailable, BrokerBusy, UnknownJob:  # a killed producer may not have recorded the job
                 await asyncio.sleep(_PAUSE)
 
     def _find_fault(self, job: str, reader: Future[list[str]]) -> str:

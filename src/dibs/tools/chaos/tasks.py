@@ -10,7 +10,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from dibs.app import Dibs
 from dibs.checkpoint import Checkpoint
@@ -24,9 +24,6 @@ from dibs.stream import Stream
 from dibs.task import AnyTask, Task
 from dibs.tools.chaos.plan import ITEM, PlannedJob
 from dibs.tools.harness.event_log import EventWriter
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 #: Prefixes every name in the broker, so that other applications' data is not touched.
 NAMESPACE = "dibs-chaos"
@@ -54,7 +51,7 @@ def get_ready() -> None:
     EVENTS.write("ready")
 
 
-def _task(*, retries: int = 8) -> Callable[[Callable[P, R]], Task[P, R, R]]:
+def _task[**P, R](*, retries: int = 8) -> Callable[[Callable[P, R]], Task[P, R, R]]:
     def register(function: Callable[P, R]) -> Task[P, R, R]:
         plain_app.task(queue=SYNC, retries=retries, backoff=SOON)(function)
         made: Task[P, R, R] = app.task(queue=SYNC, retries=retries, backoff=SOON)(function)

@@ -73,7 +73,7 @@ class Ticks:
             self._app.control.purge(_QUEUE)  # checks the permission to read the jobs
             for number in range(math.ceil(min(plan.jobs, _TICKS) / plan.seconds)):
                 self._app.schedules.put(f"{self._run}-{number}", rule, self._task.prepare())
-        except (AccessRefused, LedgerUnavailable):
+        except AccessRefused, LedgerUnavailable:
             return False
         self._created = {record.name: record.created for record in self._app.broker.schedules.read()}
         return True

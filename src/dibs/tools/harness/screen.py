@@ -83,7 +83,7 @@ def _fit(spans: Sequence[Span | str], room: int) -> list[Span]:
 def _can_encode(out: TextIO, text: str) -> bool:
     try:
         text.encode(out.encoding or "ascii")
-    except (UnicodeEncodeError, LookupError):
+    except UnicodeEncodeError, LookupError:
         return False
     return True
 

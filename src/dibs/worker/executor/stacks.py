@@ -7,7 +7,7 @@ from types import FrameType
 from typing import Any
 
 from dibs.ledger.stack import StackFrame
-from dibs.system.thread_stacks import innermost_frames, read_attribute
+from dibs.system.thread_stacks import innermost_frames
 from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.frames import Stacks
 
@@ -23,7 +23,7 @@ def report(link: SupervisorLink, running: Mapping[Any, str]) -> None:
 
 def awaits(awaited: Any) -> Iterator[FrameType]:
     """Yield the frames of a suspended coroutine and of those that it awaits, the outermost first."""
-    while (frame := read_attribute(awaited, "cr_frame") or read_attribute(awaited, "gi_frame")) is not None:
+    while (frame := getattr(awaited, "cr_frame", None) or getattr(awaited, "gi_frame", None)) is not None:
         yield frame
         awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "gi_yieldfrom", None)
 

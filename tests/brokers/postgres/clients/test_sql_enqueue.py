@@ -433,7 +433,7 @@ def test_sql_and_python_refuse_the_same_names(app, connection, words):
     def is_accepted(check, *arguments, **options):
         try:
             check(*arguments, **options)
-        except (BadName, psycopg.errors.InvalidParameterValue):
+        except BadName, psycopg.errors.InvalidParameterValue:
             return False
         return True
 

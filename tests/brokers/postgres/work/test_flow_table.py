@@ -8,7 +8,6 @@ import pytest
 from dibs.brokers.flows import records
 from dibs.brokers.flows.records import FlowRecord
 from dibs.brokers.flows.table import FlowTable
-from dibs.brokers.placeholders import SqliteConnection
 from dibs.brokers.tables import schema
 from tests.brokers.flows.model import batches, fan_out, random_records
 from tests.brokers.postgres.clerks import new_clerk_fixture  # noqa: F401
@@ -38,7 +37,7 @@ def answers(table, jobs):
 
 def test_random_flows_have_the_same_effects_and_answers_as_on_sqlite(new_clerk):
     clerk = new_clerk()
-    with closing(sqlite3.connect(":memory:", factory=SqliteConnection)) as reference:
+    with closing(sqlite3.connect(":memory:")) as reference:
         schema.create(reference)
         table, other = FlowTable(clerk.connection), FlowTable(reference)
 

@@ -58,7 +58,7 @@ def place(path: Path) -> int:
             return int(connection.execute("SELECT next FROM dibs_index").fetchone()[0])
         finally:
             connection.close()
-    except (sqlite3.Error, TypeError):
+    except sqlite3.Error, TypeError:
         return 0
 
 

@@ -78,7 +78,7 @@ class BorrowedConnection(PostgresConnection):
         try:
             if self._libpq.status == ConnStatus.OK:
                 self._restore()
-        except (psycopg.Error, BrokerError):
+        except psycopg.Error, BrokerError:
             self._libpq.finish()
         if self._libpq.transaction_status != self._first_status:
             self._libpq.finish()

@@ -59,7 +59,7 @@ class Hosts:
         if lookup is None or time.monotonic() > lookup.ended + _FRESH:
             try:
                 lookup = lookups[key] = _Lookup(place)
-            except RuntimeError:  # Python 3.12 starts no thread in an exit handler
+            except RuntimeError:  # no thread can start
                 return conninfo.conninfo_attempts(place)
         lookup.thread.join(timeout)
         if not lookup.answer.done():

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -34,7 +34,6 @@ _NEWS = f"SELECT CAST(dibs_holders_1(?, '{{}}') AS text), {limit_terms.HAS_PAUSE
 #: The statements that a worker prepares.
 FREQUENT = _TAKE, _NEWS, known_terms.READ, rate_table.READ
 
-_T = TypeVar("_T")
 #: Each job's turn or 0, its `seq`, whether this is not its own queue, and its keys.
 _Page = list[tuple[int, int, bool, str | None]]
 #: Each job's `seq` and keys.
@@ -167,9 +166,9 @@ class GateSnapshots:
                     self._bookmarks[name], self._checks[name] = _to_bookmark(taken.snapshot, queue), 0
         return self._last
 
-    def read_ahead(
-        self, connection: Connection, keys: Collection[str], read: Callable[[Connection, set[str]], Mapping[str, _T]]
-    ) -> dict[str, _T]:
+    def read_ahead[T](
+        self, connection: Connection, keys: Collection[str], read: Callable[[Connection, set[str]], Mapping[str, T]]
+    ) -> dict[str, T]:
         """Call `read` for these keys and those of the jobs nearby. A claim asks for one key after the other."""
         known = self._ahead.setdefault(read, {})
         if not known.keys() >= set(keys):

@@ -186,7 +186,7 @@ async def _check_leader(shared: AmqpConnection, name: str) -> None:
     """
     try:
         connection = await shared.open_another()
-    except (exceptions.AMQPError, ConnectionError):
+    except exceptions.AMQPError, ConnectionError:
         return  # a connection limit says nothing about the queue
     try:
         channel = await Channel.open(connection)

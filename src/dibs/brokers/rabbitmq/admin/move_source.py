@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Generator, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -49,7 +49,6 @@ from dibs.model.url import Address
 from dibs.outcome import DeadLetter
 from dibs.text.notices import warn
 
-_T = TypeVar("_T")
 #: Seconds between two checks whether a leader reads the log of flows.
 _ELECTION_PAUSE = 0.05
 
@@ -251,7 +250,7 @@ class RabbitSource:
             raise
         return True
 
-    def _run(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]]) -> _T:
+    def _run[T](self, work: Callable[[AmqpConnection], Coroutine[Any, Any, T]]) -> T:
         return self._link.run(work, self._timeout, "moving jobs")
 
 

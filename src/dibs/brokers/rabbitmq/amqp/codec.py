@@ -134,7 +134,7 @@ def decode(data: bytes) -> dict[str, Any]:
                     properties[name], offset = struct.unpack_from(">Q", data, offset)[0], offset + 8
                 case _:
                     properties[name], offset = _decode_short(data, offset)
-    except (struct.error, IndexError):
+    except struct.error, IndexError:
         pass  # truncated: keep the properties read so far
     return properties
 
@@ -200,7 +200,7 @@ def _decode_table(data: bytes, offset: int, depth: int) -> tuple[dict[str, Any],
         while offset < end:
             name, offset = _decode_short(data, offset)
             table[name], offset = decode_value(data, offset, depth)
-    except (struct.error, IndexError):
+    except struct.error, IndexError:
         pass  # skip the rest of the table
     return table, end
 
@@ -242,7 +242,7 @@ def _decode_list(data: bytes, offset: int, depth: int) -> tuple[list[Any], int]:
         while offset < end:
             value, offset = decode_value(data, offset, depth)
             values.append(value)
-    except (struct.error, IndexError):
+    except struct.error, IndexError:
         pass  # as above
     return values, end
 
@@ -254,5 +254,5 @@ def _text(data: bytes) -> str:
 def _time(seconds: int) -> str | int:
     try:
         return dt.datetime.fromtimestamp(seconds, dt.UTC).isoformat()
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return seconds

@@ -16,7 +16,7 @@ import socket
 import threading
 from collections.abc import Callable, Coroutine
 from contextvars import copy_context
-from typing import Any, TypeVar
+from typing import Any
 
 from pika import exceptions
 
@@ -33,7 +33,6 @@ from dibs.process.deadlines import limited, wait_while_answered
 from dibs.system.blocking import has_green_threads
 
 _log = logging.getLogger("dibs.rabbitmq")
-_T = TypeVar("_T")
 
 #: The pause between attempts to connect, after each host has had its first one.
 _BACKOFF = Backoff(first=0.1, limit=3.0)
@@ -159,7 +158,7 @@ class AmqpLink:
         self.post(self._loop.add_reader, receiver, on_readable)
         return wake
 
-    def run(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]], timeout: float, doing: str) -> _T:
+    def run[T](self, work: Callable[[AmqpConnection], Coroutine[Any, Any, T]], timeout: float, doing: str) -> T:
         """Run `work` with the connection on the I/O thread, and return its result.
 
         Raises:
@@ -169,21 +168,21 @@ class AmqpLink:
         """
         return self.wait(self.begin(work), timeout, doing)
 
-    def repeat(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]], timeout: float, doing: str) -> _T:
+    def repeat[T](self, work: Callable[[AmqpConnection], Coroutine[Any, Any, T]], timeout: float, doing: str) -> T:
         """Like `run`, for work that is safe to repeat. See `repeating`."""
         return self.run(functools.partial(self.repeating, work), timeout, doing)
 
-    def begin(self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]]) -> concurrent.futures.Future[_T]:
+    def begin[T](self, work: Callable[[AmqpConnection], Coroutine[Any, Any, T]]) -> concurrent.futures.Future[T]:
         """Start `work` as `run` does, and return a future for `wait`."""
 
-        async def with_connection() -> _T:
+        async def with_connection() -> T:
             return await work(await self.connected())
 
         self.check_thread()
         self.post(self.ask)
         return self.spawn(with_connection())
 
-    def spawn(self, work: Coroutine[Any, Any, _T]) -> concurrent.futures.Future[_T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
         """Start a coroutine on the I/O thread, with or without a connection. Raises as `post` does."""
         if not self._has_ended():
             with contextlib.suppress(RuntimeError):  # the loop has just closed
@@ -191,7 +190,7 @@ class AmqpLink:
         work.close()
         raise self._closed()
 
-    def wait(self, future: concurrent.futures.Future[_T], timeout: float, doing: str) -> _T:
+    def wait[T](self, future: concurrent.futures.Future[T], timeout: float, doing: str) -> T:
         """Return the result of a future from `begin`. Raises as `run` does."""
         is_done = threading.Event()
         future.add_done_callback(lambda _: is_done.set())
@@ -254,16 +253,16 @@ class AmqpLink:
                 raise self.trouble
         return self._connection
 
-    async def repeating(
-        self, work: Callable[[AmqpConnection], Coroutine[Any, Any, _T]], connection: AmqpConnection
-    ) -> _T:
+    async def repeating[T](
+        self, work: Callable[[AmqpConnection], Coroutine[Any, Any, T]], connection: AmqpConnection
+    ) -> T:
         """Run `work`, and again on the next connection if this one is cut or its server shuts down meanwhile."""
         while True:
             try:
                 result = await work(connection)
                 if not await _was_cut(connection):  # otherwise the result may be partial
                     return result
-            except (exceptions.AMQPError, BrokerUnavailable):
+            except exceptions.AMQPError, BrokerUnavailable:
                 if not await _was_cut(connection):
                     raise
             while self._connection is connection:  # `_use` learns of the loss in this turn of the loop or the next

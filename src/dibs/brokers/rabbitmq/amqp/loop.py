@@ -1,6 +1,6 @@
 """A connection's event loop and its thread, usable in every phase of a process.
 
-Python starts no thread while it finalizes, and 3.12 none in an `atexit` handler. uWSGI's master gets one only
+Python starts no thread while it finalizes. uWSGI's master gets one only
 when it waits for a result. Callers then run the loop themselves for as long as they wait for it.
 """
 

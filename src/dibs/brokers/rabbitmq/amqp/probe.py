@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from pika import exceptions
 
@@ -17,8 +17,6 @@ from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, request
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.errors import BrokerError, BrokerUnavailable
-
-_T = TypeVar("_T")
 
 #: Seconds that a queue may take to answer, beyond the time that the server itself takes.
 TIMEOUT = 2.0
@@ -101,11 +99,11 @@ async def exists(connection: AmqpConnection, name: str) -> bool:
     return True
 
 
-async def ask_each(queues: Iterable[str], ask: Callable[[str], Awaitable[_T]]) -> dict[str, _T | Exception]:
+async def ask_each[T](queues: Iterable[str], ask: Callable[[str], Awaitable[T]]) -> dict[str, T | Exception]:
     """Run `ask` for several queues concurrently. Return each queue's result, or the error that it raised."""
     room = asyncio.Semaphore(_AT_ONCE)
 
-    async def ask_one(queue: str) -> tuple[str, _T | Exception]:
+    async def ask_one(queue: str) -> tuple[str, T | Exception]:
         async with room:
             try:
                 return queue, await ask(queue)

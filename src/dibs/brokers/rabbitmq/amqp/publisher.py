@@ -10,14 +10,13 @@ import asyncio
 import itertools
 from collections.abc import Callable, Sequence
 from enum import IntEnum
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from dibs.brokers.rabbitmq.amqp import codec
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, Confirm
 from dibs.model.backoff import Backoff
 
-_T = TypeVar("_T")
 #: Seconds for which one message may be the oldest unanswered one. It grows with each silence in a row, because a
 #: replacement can duplicate messages, and a large message on a slow network must still get through.
 _CONFIRM_TIMEOUT = Backoff(first=10.0, limit=160.0, jitter=False)
@@ -35,17 +34,17 @@ class PublishState(IntEnum):
     REFUSED = 4
 
 
-class Publisher(Generic[_T]):
+class Publisher[T]:
     """A channel in confirm mode. The caller attaches a token to each message, and gets it back with the answer."""
 
     def __init__(
-        self, channel: Channel, on_answer: Callable[[_T, PublishState], None], after_answers: Callable[[], None]
+        self, channel: Channel, on_answer: Callable[[T, PublishState], None], after_answers: Callable[[], None]
     ) -> None:
         self.channel = channel
         self._on_answer = on_answer
         self._after_answers = after_answers
         #: The unanswered messages by delivery tag.
-        self._pending: dict[int, tuple[Envelope, _T]] = {}
+        self._pending: dict[int, tuple[Envelope, T]] = {}
         #: The tags of unanswered messages that no caller waits for.
         self._abandoned: set[int] = set()
         self._next_tag = self._lowest_tag = 1
@@ -57,9 +56,9 @@ class Publisher(Generic[_T]):
     async def open(
         cls,
         connection: AmqpConnection,
-        on_answer: Callable[[_T, PublishState], None],
+        on_answer: Callable[[T, PublishState], None],
         after_answers: Callable[[], None],
-    ) -> Publisher[_T]:
+    ) -> Publisher[T]:
         """Open the channel. If it closes, the unanswered messages may or may not be stored: see `abandon`.
 
         Args:
@@ -85,21 +84,21 @@ class Publisher(Generic[_T]):
         """The lowest delivery tag that the server has not answered, abandoned messages included."""
         return min((*itertools.islice(self._pending, 1), *self._abandoned), default=None)
 
-    def pending(self) -> list[_T]:
+    def pending(self) -> list[T]:
         """Return the tokens of the unanswered messages, oldest first."""
         return [token for _, token in self._pending.values()]
 
-    def publish(self, messages: Sequence[tuple[Envelope, _T]], trailer: bytes = b"") -> None:
+    def publish(self, messages: Sequence[tuple[Envelope, T]], trailer: bytes = b"") -> None:
         """Publish messages in one write, together with `trailer`: the frames of another channel."""
         self.channel.connection.write(self.frames(messages) + trailer)
 
-    def frames(self, messages: Sequence[tuple[Envelope, _T]]) -> bytes:
+    def frames(self, messages: Sequence[tuple[Envelope, T]]) -> bytes:
         """Count messages as published and return their frames, which the caller must write at once."""
         self._pending.update(enumerate(messages, self._next_tag))
         self._next_tag += len(messages)
         return self.channel.frames([envelope for envelope, _ in messages])
 
-    def abandon(self, matches: Callable[[_T], bool] = lambda _: True) -> list[_T]:
+    def abandon(self, matches: Callable[[T], bool] = lambda _: True) -> list[T]:
         """Stop waiting for the answers to these messages, and return their tokens, oldest first."""
         tags = [tag for tag, (_, token) in self._pending.items() if matches(token)]
         self._abandoned.update(tags)
@@ -153,28 +152,28 @@ async def publish_confirmed(connection: AmqpConnection, envelopes: Sequence[Enve
     return states
 
 
-class ConfirmWatchdog(Generic[_T]):
+class ConfirmWatchdog[T]:
     """Notices a channel that has stopped confirming on a live connection. Its timer runs while answers are missing.
 
     After a cluster has lost and regained its majority, RabbitMQ can leave all further publishes of a channel to a
     queue unanswered. It reports no error, and heartbeats continue. Only a new channel helps.
     """
 
-    def __init__(self, on_silent: Callable[[Publisher[_T]], None], timeout: Backoff = _CONFIRM_TIMEOUT) -> None:
+    def __init__(self, on_silent: Callable[[Publisher[T]], None], timeout: Backoff = _CONFIRM_TIMEOUT) -> None:
         """`on_silent` is called repeatedly, until the answer arrives or the channel is closed or replaced."""
         self._on_silent = on_silent
         self._timeout = timeout
-        self._watched: Publisher[_T] | None = None
+        self._watched: Publisher[T] | None = None
         self._silences = 0
 
-    def watch(self, publisher: Publisher[_T]) -> None:
+    def watch(self, publisher: Publisher[T]) -> None:
         """Start the timer unless it is running. Call this after each publish."""
         if publisher is not self._watched and (oldest := publisher.oldest_unanswered) is not None:
             self._watched = publisher
             delay = self._timeout.delay_after(self._silences + 1)
             asyncio.get_running_loop().call_later(delay, self._check, publisher, oldest)
 
-    def _check(self, publisher: Publisher[_T], oldest: int) -> None:
+    def _check(self, publisher: Publisher[T], oldest: int) -> None:
         if publisher is not self._watched:
             return
         self._watched = None

@@ -139,7 +139,7 @@ class RabbitGate:
             return self._open_rpc_client().ask("counts", "", min(_COUNT_TIMEOUT, self.context.timeout))
         except AccessRefused:
             return Answer("")
-        except (BrokerError, UsageError):  # under gevent there is no thread for the question
+        except BrokerError, UsageError:  # under gevent there is no thread for the question
             return None
 
     def estimate(self, queues: Collection[str]) -> Answer:
@@ -148,7 +148,7 @@ class RabbitGate:
             unread, consumers = self._depth(self.context.names.gate_jobs) or (0, 0)
             is_bounded = not (consumers or any(self._depth(self.context.names.flow_log) or ()))
             counts, pending = self._ledger().count_gated(queues) if unread or not is_bounded else ({}, {})
-        except (BrokerError, LedgerUnavailable, UsageError):
+        except BrokerError, LedgerUnavailable, UsageError:
             return Answer("")
         if is_bounded:
             counts, pending = {queue: min(count, unread) for queue, count in counts.items()}, {}
@@ -298,7 +298,7 @@ class RabbitGate:
     def _resolve(self, ids: Collection[str]) -> dict[str, str]:
         try:
             return self._ledger().merged_into(ids)
-        except (LedgerUnavailable, AccessRefused, UsageError):  # the leader still knows its recent merges
+        except LedgerUnavailable, AccessRefused, UsageError:  # the leader still knows its recent merges
             return {}
 
     def _open_rpc_client(self) -> RpcClient:

@@ -321,7 +321,7 @@ def decode(body: bytes) -> Signal | None:
     """Decode a message. Return None if it is invalid or of an unknown kind."""
     try:
         signal: Signal = _DECODER.decode(body)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
     return signal
 

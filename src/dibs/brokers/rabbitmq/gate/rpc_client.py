@@ -92,7 +92,7 @@ class RpcClient:
             self._inbox = asyncio.create_task(open_inbox(connection, self._names, self._on_signal))
         try:
             return await self._inbox
-        except (exceptions.AMQPError, BrokerError):
+        except exceptions.AMQPError, BrokerError:
             self._inbox = None
             raise
 

@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -84,8 +84,6 @@ _COUNTED_SINCE = f"""
 SELECT coalesce((SELECT min(hour) + {HOUR} FROM dibs_hours), (SELECT min(minute) + {MINUTE} FROM dibs_minutes), ?)
 FROM dibs_index WHERE first > 0
 """  # noqa: S608
-
-_T = TypeVar("_T")
 
 
 class _EndLookup(NamedTuple):
@@ -327,11 +325,11 @@ class RabbitLedger(TableLedger):
         if replies is not None:
             replies.close()
 
-    def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:  # noqa: ARG002
+    def _read[T](self, query: Callable[[Connection], T], *, needs_queue_list: bool = False) -> T:  # noqa: ARG002
         self.refresh()
         return self._read_more(query)
 
-    def _read_more(self, query: Callable[[Connection], _T]) -> _T:
+    def _read_more[T](self, query: Callable[[Connection], T]) -> T:
         return self._follower().ask(query)
 
     def _follower(self) -> Follower:
@@ -417,11 +415,11 @@ def _look_up(
     return place, merged, queries.endings(connection, ids), known, gone
 
 
-def _follow_merges(
+def _follow_merges[T](
     connection: sqlite3.Connection,
     ids: Collection[str],
-    look_up: Callable[[sqlite3.Connection, Collection[str]], dict[str, _T]],
-) -> dict[str, _T]:
+    look_up: Callable[[sqlite3.Connection, Collection[str]], dict[str, T]],
+) -> dict[str, T]:
     """Look up jobs by id. A merged call gets the value of its job."""
     jobs = {job_id: job_id for job_id in ids} | merges.resolve(connection, ids)
     found = look_up(connection, set(jobs.values()))

@@ -86,7 +86,7 @@ class Peers:
         """Remember or forget a worker. A greeting that this version cannot read is ignored."""
         try:
             greeting = msgspec.json.decode(body, type=_Greeting)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return
         if greeting.kind == "gone":
             self._others.pop(greeting.queue, None)

@@ -89,7 +89,7 @@ def encode(message: Message, put: str, reply_to: str | None) -> bytes | None:
                 _END,
             )
         )
-    except (UnicodeEncodeError, ValueError):
+    except UnicodeEncodeError, ValueError:
         return None  # a text is too long or is not valid Unicode
 
 
@@ -126,7 +126,7 @@ def decode(data: bytes) -> TypicalProperties | None:
         place = end + 8
         end = place + 1 + data[place]
         task = data[place + 1 : end].decode()
-    except (struct.error, IndexError, ValueError):
+    except struct.error, IndexError, ValueError:
         return None
     if data[end:] != _END or not job or not task or timestamp > _MOST_SECONDS:
         return None

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from pika import exceptions
 
@@ -27,8 +27,6 @@ from dibs.errors import BrokerUnavailable
 from dibs.schedules.changes import Change, Put, Ran, Restore, apply
 from dibs.schedules.records import Record
 from dibs.schedules.registrations import Registration
-
-_T = TypeVar("_T")
 
 #: Seconds before the log is opened again. RabbitMQ 3.10 closes a connection that uses a stream during its creation.
 _PAUSE = 0.2
@@ -71,7 +69,7 @@ class RabbitSchedules:
         for change in changes:
             apply(dict[str, Record](), change)  # raises as for any unknown name
 
-    def _retry(self, read: Callable[[AmqpConnection], Coroutine[Any, Any, _T]]) -> _T:
+    def _retry[T](self, read: Callable[[AmqpConnection], Coroutine[Any, Any, T]]) -> T:
         deadline, left = time.monotonic() + self._timeout, self._timeout
         while True:
             try:

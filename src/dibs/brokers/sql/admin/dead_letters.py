@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Generator, Iterator
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from dibs.brokers.contract import ignore_batch
 from dibs.brokers.sql import rows
@@ -69,11 +69,9 @@ SELECT seq, {rows.columns(rows.JobRow)} FROM dibs_jobs
 WHERE seq IN (SELECT value FROM json_each(?)) AND +state = {DEAD} AND {queries.BODY_SIZE} <= {BODY_BYTES}
 """
 
-_T = TypeVar("_T")
-
 
 @at_most_once
-def write_batch(engine: Engine, write: Callable[[Session, int], _T], most: int) -> _T:
+def write_batch[T](engine: Engine, write: Callable[[Session, int], T], most: int) -> T:
     """Run one transaction that changes at most `most` jobs. See `Session.deleting`."""
     with engine.session() as session:
         return session.deleting(partial(write, session), most)
@@ -161,7 +159,7 @@ class DeadLetters:
         return count
 
     @repeatable
-    def _read(self, query: Callable[[Connection], _T]) -> _T:
+    def _read[T](self, query: Callable[[Connection], T]) -> T:
         with self._engine.session() as session, session.read():
             return query(session.connection)
 

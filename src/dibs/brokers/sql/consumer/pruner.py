@@ -88,7 +88,8 @@ class Pruner:
         session = self._session
         left = session.connection.execute(LEFTOVERS, (self._flows_before(), session.jobs.now()))
         has_jobs = session.jobs.has_forgettable(session.connection)
-        return has_jobs, *left.fetchall()[0]
+        leftovers: tuple[int | None, int | None, str | None, int | None] = left.fetchall()[0]
+        return has_jobs, *leftovers
 
     def _sweep(self, now: float) -> bool:
         """Delete some journals without a job, and return whether the next step is due at once."""

@@ -347,7 +347,7 @@ def _set_headers(job: GatedJob, message: Message) -> None:
 def _decode_headers(data: bytes) -> dict[str, Any]:
     try:
         return msgspec.json.decode(data, type=dict[str, Any])
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return {}
 
 

@@ -6,7 +6,6 @@ import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from functools import cache, partial
-from typing import TypeVar
 
 import msgspec
 
@@ -29,8 +28,6 @@ from dibs.ledger.privacy import conceal_worker
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.schedules.live_workers import tags_of
 from dibs.schedules.registrations import Registration
-
-_T = TypeVar("_T")
 
 # Served by the index of the ids, and by the primary key. The worker's id is the upper part of a receipt.
 _RUNNERS = f"""
@@ -189,7 +186,7 @@ class SqlLedger(TableLedger):
             )
 
     @repeatable
-    def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:
+    def _read[T](self, query: Callable[[Connection], T], *, needs_queue_list: bool = False) -> T:
         snapshot = queue_list.snapshot(self._engine) if needs_queue_list else self._engine.snapshot()
         with snapshot as connection:
             return query(connection)

@@ -87,7 +87,7 @@ class Recorder:
             self._next_write = time.monotonic() + _RETRY_AFTER
             try:
                 self._write()
-            except (BrokerUnavailable, StoreGone):
+            except BrokerUnavailable, StoreGone:
                 raise
             except BrokerError as error:
                 if not (self._has_warned or isinstance(error, BrokerBusy)):

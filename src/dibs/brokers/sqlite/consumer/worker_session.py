@@ -108,7 +108,7 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
                     count += len(group.seqs)
                 # Under the write lock, so the producer of any newer job finds this in the idle-worker table.
                 self.set_idle(is_idle=count < request.limit)
-        except (fast_path.Declined, DiskFull, Rejected):
+        except fast_path.Declined, DiskFull, Rejected:
             return None
         if request.batch.ids:
             self._waiters.wake(request.batch.ids)

@@ -71,7 +71,7 @@ class FairLock:
             if self._is_at_door:
                 unlock(self._door)
             unlock(self._line)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass  # the files are closed
         if self._waiting is not None:
             self._waiting.leave()

@@ -15,7 +15,7 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dibs.brokers.sqlite.storage.errors import DiskFull, full
 from dibs.brokers.sqlite.storage.permissions import open_file
@@ -23,7 +23,6 @@ from dibs.brokers.sqlite.storage.wal_checkpoints import wal_bytes
 from dibs.system.files import NO_FOLLOW, allocate, disk_space, file_uri
 
 _LOG = logging.getLogger("dibs.sqlite")
-_T = TypeVar("_T")
 
 _KIB, _MIB = 1024, 1024 * 1024
 #: The largest ballast. It covers the pages that a WAL may hold for the database, about 4 MiB, and room to work.
@@ -157,7 +156,7 @@ class Space:
             disk = disk_space(self._path.parent)
             size, unused = _read_pages(connection)
             stored = self._path.stat().st_size
-        except (OSError, sqlite3.Error):
+        except OSError, sqlite3.Error:
             return None
         if not disk.total_bytes:  # it has no limit, as ramfs
             self._allowance = size
@@ -245,7 +244,7 @@ class Space:
                 os.close(descriptor)
 
 
-def shrinking(write: Callable[[int], _T], most: int) -> _T:
+def shrinking[T](write: Callable[[int], T], most: int) -> T:
     """Call `write` with the number of jobs that it may change, and with smaller numbers while the disk is full."""
     while True:
         try:
@@ -256,7 +255,7 @@ def shrinking(write: Callable[[int], _T], most: int) -> _T:
             most = max(1, most // 4)
 
 
-def deleting(connection: sqlite3.Connection, delete: Callable[[int], _T], most: int) -> _T:
+def deleting[T](connection: sqlite3.Connection, delete: Callable[[int], T], most: int) -> T:
     """Do as `shrinking` for a deletion. If the WAL cannot take even one job's erased pages, do not erase them."""
     with suppress(DiskFull):
         return shrinking(delete, most)

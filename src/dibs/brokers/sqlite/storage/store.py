@@ -449,7 +449,7 @@ def check_place(path: Path, *, may_create: bool) -> None:
 
 
 def check_reachable(path: Path) -> None:
-    """Raise `OSError` if `path` cannot be examined. From Python 3.14 on, `Path.exists` hides that."""
+    """Raise `OSError` if `path` cannot be examined. `Path.exists` hides that."""
     with suppress(FileNotFoundError, NotADirectoryError):
         path.stat()
 

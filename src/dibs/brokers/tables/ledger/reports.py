@@ -10,7 +10,7 @@ import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from dibs.model.error_groups import LetterGroup
     from dibs.model.selection import Selection
 
-_T = TypeVar("_T")
 
 #: The jobs in one read of times. Other threads wait for its connection.
 _TIMED_AT_ONCE = 5000
@@ -53,10 +52,10 @@ class TableLedger(ABC):
     _prefix = ""
 
     @abstractmethod
-    def _read(self, query: Callable[[Connection], _T], *, needs_queue_list: bool = False) -> _T:
+    def _read[T](self, query: Callable[[Connection], T], *, needs_queue_list: bool = False) -> T:
         """Run a query on a current snapshot. With `needs_queue_list`, `dibs_queues` has every queue with jobs."""
 
-    def _read_more(self, query: Callable[[Connection], _T]) -> _T:
+    def _read_more[T](self, query: Callable[[Connection], T]) -> T:
         """Run a query that continues an earlier read, and so needs no newer records."""
         return self._read(query)
 

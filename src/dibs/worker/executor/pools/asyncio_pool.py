@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor, thread
 from contextlib import suppress
 from contextvars import Context, copy_context
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any
 
 from dibs.execution.exits import exit_child, is_from_signal
 from dibs.execution.hooks import name_of
@@ -33,7 +33,6 @@ from dibs.worker.executor.stacks import awaits
 from dibs.worker.frames import Overdue, Start
 from dibs.worker.options import INTERRUPT_TIMEOUT
 
-_T = TypeVar("_T")
 #: The last job that a thread has taken, and its outcome. None if that job must begin on the loop.
 _Last = tuple[Start, Outcome | None]
 
@@ -133,7 +132,7 @@ class _Loop:
         save: Callable[[], None] = self._executor.isolation.save
         if self._executor.gevent is not None:  # the pool's threads are greenlets of this thread
             self._interrupter = MainThreadInterrupter(self._link, self._executor.alarms)
-            # Python 3.14 does not wake the loop for a future that another greenlet of its own thread completes.
+            # Python does not wake the loop for a future that another greenlet of its own thread completes.
             vars(self._loop)["call_soon"] = self._loop.call_soon_threadsafe
         elif cause := self._why_threads():
             self._interrupter.why_threads = cause
@@ -268,7 +267,7 @@ class _Loop:
             outcome = self._context.copy().run(executor.run, start, self._interrupter)
         return start, outcome
 
-    async def _on_main_thread(self, call: Callable[[], _T]) -> _T:
+    async def _on_main_thread[T](self, call: Callable[[], T]) -> T:
         """Take turns with the loop until it has work. The turns then end for good, also if the loop is idle later."""
         if work := await self._main_thread.move_loop(self._find_work):
             await self._use_threads(work)
@@ -299,11 +298,11 @@ class _Loop:
     def _find_work(self) -> str:
         return self._find_task() or self._work.find_other()
 
-    def _on_thread(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
+    def _on_thread[T](self, call: Callable[[], T]) -> asyncio.Future[T]:
         if self._executor.gevent is not None or find_gevent() is None:
             return self._loop.run_in_executor(self._threads, call)
         # gevent has patched late or in part. The pool would mix native and cooperative waits, and hang.
-        outcome: asyncio.Future[_T] = self._loop.create_future()
+        outcome: asyncio.Future[T] = self._loop.create_future()
         if self._native_threads < len(self._running):
             start_new_thread(self._serve_native_calls, ())
             self._native_threads += 1

@@ -11,14 +11,12 @@ import asyncio
 import selectors
 import signal
 from collections.abc import Callable, Collection
-from typing import Any, TypeVar
+from typing import Any
 
 from dibs.execution.hooks import name_of
 from dibs.worker.executor.executor import end_with
 from dibs.worker.executor.greenlets import SimpleQueue, start_new_thread
 from dibs.worker.executor.runs.isolation import loop_slot
-
-_T = TypeVar("_T")
 
 #: How often the loop tries to move, and the seconds between two attempts. A TLS connection that a job has just closed
 #: is work for a moment.
@@ -76,13 +74,13 @@ class MainThread:
             await asyncio.sleep(_PAUSE)
         return work
 
-    def submit(self, call: Callable[[], _T]) -> asyncio.Future[_T]:
+    def submit[T](self, call: Callable[[], T]) -> asyncio.Future[T]:
         """Make a call on the main thread, which must be free."""
-        outcome: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
+        outcome: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._calls.put((call, outcome))
         return outcome
 
-    def call_as_sync(self, call: Callable[[], _T]) -> _T:
+    def call_as_sync[T](self, call: Callable[[], T]) -> T:
         """Make a call that does not see the executor's loop. Loops that such calls set stay hidden from the rest."""
         self._swap_views()
         try:
@@ -122,7 +120,7 @@ class MainThread:
             end_with(error)
 
 
-def _resolve(future: asyncio.Future[_T], result: _T) -> None:
+def _resolve[T](future: asyncio.Future[T], result: T) -> None:
     if not future.cancelled():
         future.set_result(result)
 

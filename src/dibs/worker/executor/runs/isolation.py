@@ -112,7 +112,7 @@ class Isolation:
         out, error, root = sys.stdout, sys.stderr, logging.root
         try:
             has_closed = out.closed or error.closed
-        except (AttributeError, ValueError):
+        except AttributeError, ValueError:
             has_closed = is_closed(out) or is_closed(error)
         is_disabled = root.disabled or self._logging.probe.disabled
         return (

@@ -23,7 +23,7 @@ from dibs.current import watch_here
 from dibs.outcome import Outcome
 from dibs.system.processes import GroupProcess, find_group, is_listed, ticks_since_boot
 from dibs.system.state import SPAWNERS, rebind_spawners, spawned_pid
-from dibs.system.thread_stacks import calls, innermost_frames, read_attribute
+from dibs.system.thread_stacks import calls, innermost_frames
 from dibs.text.logformat import one_line
 from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.isolation import Traced
@@ -200,7 +200,7 @@ def _is_in_anyio_thread(watch: object) -> bool:
     for top in innermost_frames().values():
         for frame in calls(top):
             if frame.f_code.co_qualname == "WorkerThread.run":
-                context = read_attribute(frame, "f_locals").get("context")
+                context = frame.f_locals.get("context")
                 if isinstance(context, Context) and context.copy().run(watch_here) is watch:
                     return True
     return False

@@ -27,7 +27,7 @@ from dibs.ledger.job_info import Note
 from dibs.model.checkpoints import follows_death, read_saved
 from dibs.model.message import Message
 from dibs.outcome import JobCancelled, JobTimeout
-from dibs.system.thread_stacks import calls, read_attribute
+from dibs.system.thread_stacks import calls
 from dibs.worker.django_advice import log_missing_setup
 from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.alarms import Alarm, Alarms
@@ -339,7 +339,7 @@ class FunctionWatch(ExecutorWatch, kw_only=True):
 
     def frames(self, tops: Mapping[int, FrameType]) -> list[FrameType]:
         """Return the run's stack, given the innermost frame of each thread. A greenlet that waits has its own."""
-        return calls(read_attribute(self.greenlet, "gr_frame") or tops.get(self.thread))
+        return calls(getattr(self.greenlet, "gr_frame", None) or tops.get(self.thread))
 
     def explain(self, error: BaseException) -> None:
         """Add a note to an error of the run if the executor is its cause."""

@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.placeholders import SqliteConnection
 from dibs.brokers.rabbitmq.gate.leader.wait_queues import LANE, WaitEntry
 from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp
 from dibs.model.checkpoints import SNOOZED_AFTER
@@ -112,7 +111,7 @@ class GateBacklog:
         self.sharing: dict[str, dict[int, BacklogJob]] = {}
         self.size_bytes = 0
         #: It is never committed, so SQLite writes only what exceeds the cache. The tables of flows are in it too.
-        self.database = sqlite3.connect("", factory=SqliteConnection)
+        self.database = sqlite3.connect("")
         self.database.executescript(_CREATE)
 
     @property

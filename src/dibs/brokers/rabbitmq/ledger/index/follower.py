@@ -15,12 +15,11 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from pika import exceptions
 
-from dibs.brokers.placeholders import SqliteConnection
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.link import AmqpLink
@@ -36,7 +35,6 @@ from dibs.system.fork_guard import delaying_forks
 
 _log = logging.getLogger("dibs.rabbitmq")
 
-T = TypeVar("T")
 
 #: Seconds for which received messages are collected into one write, and the largest size of a write.
 _GATHERED_WITHIN, _MOST_GATHERED = 0.005, 2000
@@ -128,7 +126,7 @@ class Follower:
                     f"{self._timeout:g} s. Check for a full disk, or a stopped process that is writing it."
                 )
 
-    def ask(self, question: Callable[[sqlite3.Connection], T]) -> T:
+    def ask[T](self, question: Callable[[sqlite3.Connection], T]) -> T:
         """Run `question` on a snapshot of the index. If the index is damaged, rebuild it and run `question` again.
 
         Raises:
@@ -219,7 +217,7 @@ class Follower:
             with _open_index(self.path) as connection:
                 version, place = connection.execute("SELECT version, next FROM dibs_index").fetchone()
                 return int(place) if version == VERSION else 0  # another version's index is taken over
-        except (sqlite3.Error, TypeError):
+        except sqlite3.Error, TypeError:
             return 0  # its writer has not created it yet
 
     def _take_over(self, place: int) -> None:
@@ -403,9 +401,7 @@ def _open_index(path: Path) -> Iterator[sqlite3.Connection]:
         raise sqlite3.OperationalError(f"there is no {path}")
     with (
         delaying_forks(),
-        contextlib.closing(
-            sqlite3.connect(path, timeout=2.0, isolation_level=None, factory=SqliteConnection)
-        ) as connection,
+        contextlib.closing(sqlite3.connect(path, timeout=2.0, isolation_level=None)) as connection,
     ):
         connection.execute("PRAGMA query_only = 1")
         connection.execute("PRAGMA wal_autocheckpoint = 0")

@@ -10,8 +10,8 @@ import re
 import sqlite3
 from pathlib import Path
 
-from dibs.brokers.placeholders import SqliteConnection
 from dibs.model.url import Address
+from dibs.system.files import file_uri
 from dibs.system.locks import try_lock
 from dibs.text.escaping import trimmed
 
@@ -44,7 +44,7 @@ def identity_of(address: Address, stream: str) -> str:
 def refuse_other(path: Path) -> None:
     """Raise FileExistsError if the path holds another database. A typo in the URL must not delete it."""
     with contextlib.suppress(sqlite3.Error):  # no database, or a damaged one
-        with contextlib.closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as connection:
+        with contextlib.closing(sqlite3.connect(f"{file_uri(path)}?mode=ro", uri=True)) as connection:
             names = {name for (name,) in connection.execute(_TABLES)}
         if names and "dibs_index" not in names:
             raise FileExistsError(errno.EEXIST, "the file is another database", str(path))
@@ -52,9 +52,7 @@ def refuse_other(path: Path) -> None:
 
 def connect(path: Path) -> sqlite3.Connection:
     """Open an index to write it."""
-    connection = sqlite3.connect(
-        path, timeout=_BUSY, isolation_level=None, check_same_thread=False, factory=SqliteConnection
-    )
+    connection = sqlite3.connect(path, timeout=_BUSY, isolation_level=None, check_same_thread=False)
     connection.execute("PRAGMA synchronous = OFF")  # it is a cache, and is rebuilt if damaged
     connection.execute("PRAGMA cache_size = -8192")  # ten times as much costs a dashboard 80 MB, and saves 3 % of CPU
     connection.execute("PRAGMA wal_autocheckpoint = 4000")

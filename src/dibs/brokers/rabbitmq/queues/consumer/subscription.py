@@ -195,7 +195,7 @@ class Subscription:
         async with self._receiver.test_connections:
             try:
                 connection = await shared.open_another()
-            except (exceptions.AMQPError, ConnectionError):
+            except exceptions.AMQPError, ConnectionError:
                 return  # a connection limit must not exclude the queue for ever
             try:
                 async with asyncio.timeout(_TEST_TIMEOUT):
