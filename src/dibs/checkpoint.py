@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Generic, TypeVar
+
 from dibs.errors import UsageError
 
+T = TypeVar("T")
 
-class Checkpoint[T]:
+
+class Checkpoint(Generic[T]):
     """The default of a task's keyword-only parameter. The job's next run receives what the last one has saved.
 
     The parameter's annotation, such as `Checkpoint[int]`, restores the value. A direct call stores nothing.

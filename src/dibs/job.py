@@ -69,13 +69,12 @@ _CHECK_AFTER, _CHECK_EVERY = 5.0, 60.0
 _LONGEST_TIMEOUT = 9_223_372_036
 
 #: The task's return type.
-# Declared, because pyright would infer that a struct is invariant.
 R_co = TypeVar("R_co", covariant=True)
 #: The type of a stream's items.
 
 
 @migration_hints.explain_attributes(migration_hints.JOB_ATTRIBUTES)
-class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):  # noqa: UP046
+class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     """One enqueued call of a task. `R_co` is the task's return type.
 
     Every method asks the broker; nothing is cached.
@@ -423,7 +422,7 @@ def _no_result(ending: Ending, name: str, job_id: str) -> ResultError:
             assert_never(ending.status)
 
 
-class Ended(msgspec.Struct, Value, Generic[R_co], frozen=True, omit_defaults=True):  # noqa: UP046
+class Ended(msgspec.Struct, Value, Generic[R_co], frozen=True, omit_defaults=True):
     """How another job ended. A task receives it for `call.ended`. Annotate the parameter, as in `Ended[int]`."""
 
     #: The job's id.
@@ -452,7 +451,7 @@ class Ended(msgspec.Struct, Value, Generic[R_co], frozen=True, omit_defaults=Tru
         raise _no_result(ending, f"Job {self.id}", self.id)
 
 
-class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):  # noqa: UP046
+class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
     """A call that is checked and encoded, but not yet enqueued. Other calls can wait for it."""
 
     #: The message that will be enqueued.

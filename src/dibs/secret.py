@@ -23,7 +23,7 @@ _CHANGED_BYTES = f"Secret(...): the value has bytes that its JSON does not resto
 
 
 @final
-class Secret(Encrypted, Generic[T_co]):  # noqa: UP046 -- its variance is public
+class Secret(Encrypted, Generic[T_co]):
     """An encrypted argument, result or checkpoint. The annotation, such as `Secret[str]`, restores its value.
 
     The keys are in `DIBS_SECRET_KEYS`, separated by commas. The first one encrypts, and all decrypt. The object

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import msgspec
 
@@ -12,11 +12,13 @@ from dibs.errors import BadName, LedgerUnavailable, UsageError
 from dibs.functions.items import ItemType
 from dibs.model.values import Value
 
+T = TypeVar("T")
+
 #: The most characters of a stream's name.
 _NAME_CHARACTERS = 100
 
 
-class Stream[T]:
+class Stream(Generic[T]):
     """A named output that each job has. Declare it with the type of its items, as in `Stream[str]("tokens")`.
 
     Each run writes it again from the job's last checkpoint, and readers are told which items to replace.
@@ -98,7 +100,7 @@ class _Typed(GenericAlias):
         return stream
 
 
-class Chunk[T](msgspec.Struct, Value, frozen=True, kw_only=True):
+class Chunk(msgspec.Struct, Value, Generic[T], frozen=True, kw_only=True):
     """A change of a stream. Apply it with `seen[chunk.start:] = chunk.items`."""
 
     #: Pass it as `after` to continue behind this chunk, in any process.
@@ -113,6 +115,6 @@ def name_of(stream: Stream[Any]) -> str:
     return stream._name  # noqa: SLF001 -- not part of the public interface
 
 
-def decode_items[T](stream: Stream[T], items: list[bytes]) -> list[T]:
+def decode_items(stream: Stream[T], items: list[bytes]) -> list[T]:
     """Return stored items as the stream's type says."""
     return list(map(stream._items.decode_item, items))  # noqa: SLF001 -- not part of the public interface

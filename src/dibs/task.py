@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal, Never, Protocol, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, Never, ParamSpec, Protocol, TypeVar, overload
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -44,8 +44,11 @@ else:
     Selector = lazy_type("dibs.functions.signature", "Selector")
     Signature = lazy_type("dibs.functions.signature", "Signature")
 
+P = ParamSpec("P")
 #: The type that a direct call returns. For an `async` function, it is the coroutine.
+C = TypeVar("C")
 #: The type of a job's result. For an `async` function, it is the awaited value.
+R = TypeVar("R")
 
 
 class _Absent:
@@ -59,7 +62,7 @@ _ABSENT: Any = _Absent()
 
 
 @migration_hints.explain_attributes(migration_hints.TASK_ATTRIBUTES)
-class Task[**P, C, R]:
+class Task(Generic[P, C, R]):
     """A registered function. Calling it runs the function; `enqueue` makes a job of the call."""
 
     #: Whether a call must be awaited.
@@ -381,7 +384,7 @@ def _merge(option: str, earlier: dict[str, Any], given: object) -> dict[str, Any
     return {**earlier, **given}
 
 
-class CoroutineTask[**P, R](Task[P, Coroutine[Any, Any, R], R]):
+class CoroutineTask(Task[P, Coroutine[Any, Any, R], R]):
     """A task with an async `__call__`, so that frameworks know that they must await it."""
 
     is_async = True
@@ -474,8 +477,6 @@ class TaskDecorator(Protocol):
     """The decorator that `@app.task(...)` returns. The jobs of an `async` function get its awaited type."""
 
     @overload
-    def __call__[**P, R](
-        self, function: Callable[P, Coroutine[Any, Any, R]], /
-    ) -> Task[P, Coroutine[Any, Any, R], R]: ...
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, Coroutine[Any, Any, R], R]: ...
     @overload
-    def __call__[**P, R](self, function: Callable[P, R], /) -> Task[P, R, R]: ...
+    def __call__(self, function: Callable[P, R], /) -> Task[P, R, R]: ...

@@ -5,10 +5,12 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import AsyncIterator, Iterator
-from typing import Self
+from typing import Generic, Self, TypeVar
 
 from dibs.client.streams import Reader
 from dibs.stream import Chunk, Stream, decode_items
+
+T = TypeVar("T")
 
 #: Seconds without an event after which a comment is sent. Proxies close a quiet response, and a server notices a
 #: client that has left only when it writes.
@@ -16,7 +18,7 @@ _QUIET = 15.0
 _COMMENT = b":\n\n"
 
 
-class _Chunks[T]:
+class _Chunks(Generic[T]):
     """What both iterators do when their reader has waited."""
 
     def __init__(self, reader: Reader, stream: Stream[T]) -> None:
@@ -60,7 +62,7 @@ class _Chunks[T]:
         yield f"event: end\ndata: {reader.cursor.end}\n\n".encode()
 
 
-class ChunkIterator[T](_Chunks[T]):
+class ChunkIterator(_Chunks[T]):
     """Yields the chunks of one stream until its job has ended. See `Job.stream`."""
 
     def __iter__(self) -> Self:
@@ -82,7 +84,7 @@ class ChunkIterator[T](_Chunks[T]):
                 self._reader.advance(event)
 
 
-class AsyncChunkIterator[T](_Chunks[T]):
+class AsyncChunkIterator(_Chunks[T]):
     """Does as `ChunkIterator`, without blocking the event loop or a thread. See `Job.astream`."""
 
     def __aiter__(self) -> Self:
