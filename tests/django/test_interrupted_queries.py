@@ -65,7 +65,7 @@ ALL = "plain atomic fetching short"
         ("psycopg", "2", "areport", "atomic"),
         ("psycopg2", "1", "report", "plain atomic"),
         ("psycopg2", "2", "report", "atomic"),
-        ("waiting-in-python", "2", "report", "atomic"),
+        ("waiting-in-python", "2", "report", "atomic fetching"),
     ],
 )
 def test_the_query_ends_and_the_job_cleans_up(project, postgres_world, tmp_path, driver, slots, function, kinds):

@@ -74,7 +74,7 @@ def follow(connection: Any) -> None:
 
 
 def _execute(execute: Callable[..., Any], sql: Any, params: Any, many: Any, context: dict[str, Any]) -> Any:
-    """Run a query. An interrupt from another thread or greenlet comes without a call of `abandon`."""
+    """Run a query. An interrupt from another greenlet comes without a call of `abandon`."""
     try:
         return execute(sql, params, many, context)
     except JobTimeout, JobCancelled:

@@ -93,7 +93,7 @@ class ThreadInterrupter:
     def interrupt(self, watch: FunctionWatch) -> None:
         """Raise the run's pending exception in it, if the run is open."""
         if (kind := watch.take_wanted()) is not None:
-            _raise_in(watch.thread, kind)
+            _raise_in(watch.thread, _abandoning(watch, kind))
             watch.is_raised = True
 
     def settle(self, watch: FunctionWatch) -> None:
@@ -107,6 +107,17 @@ class ThreadInterrupter:
                 time.sleep(0)
         except _TakenBack:
             pass
+
+
+def _abandoning(watch: FunctionWatch, kind: type[BaseException]) -> type[BaseException]:
+    """Return a class that raises `kind`. Python calls it on the interrupted thread, which may be inside a query."""
+
+    class Interrupt(BaseException):
+        def __new__(cls) -> Any:
+            watch.abandon_calls()
+            return kind()
+
+    return Interrupt
 
 
 class _TakenBack(BaseException):

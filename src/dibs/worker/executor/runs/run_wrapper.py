@@ -390,9 +390,13 @@ class FunctionWatch(ExecutorWatch, kw_only=True):
     def _raise_wanted(self) -> None:
         if (kind := self.take_wanted()) is not None:
             self.is_raised = True
-            if self._blocking is not None:
-                self._blocking.abandon()
+            self.abandon_calls()
             raise kind
+
+    def abandon_calls(self) -> None:
+        """End the blocking calls of the calling thread, which is about to raise an interrupt."""
+        if self._blocking is not None:
+            self._blocking.abandon()
 
     @contextmanager
     def _masked(self) -> Iterator[None]:
