@@ -36,6 +36,7 @@ def fork_in_c() -> int:
         reading, writing = os.pipe()
         if not (pid := ctypes.PyDLL(None).fork()):
             os.read(reading, 1)
+            ctypes.pythonapi._PyParkingLot_AfterFork()  # the sweep's own threads wait for locks; see "Limits on forks"
         elif _times_of_sleepers() == before:
             os.write(writing, b"!")
         else:

@@ -66,8 +66,10 @@ class Pool:
     A `ThreadPoolExecutor` keeps its threads for ever, and refuses work once the main thread has ended.
     """
 
-    def __init__(self, name: str, *, is_daemon: bool) -> None:
+    def __init__(self, name: str, *, is_daemon: bool, keeps_idle: bool = True) -> None:
+        """Without `keeps_idle`, no thread waits for work. After a fork from C, such a thread can crash the child."""
         self._name = name
+        self._idle_timeout = _IDLE_TIMEOUT if keeps_idle else 0.0
         self._is_daemon = is_daemon
         self._lock = threading.RLock()  # entering a condition can be interrupted, and entering its lock cannot
         self._changed = threading.Condition(self._lock)
@@ -105,7 +107,7 @@ class Pool:
     def _next_call(self) -> Callable[[], None] | None:
         with self._lock:
             self._idle += 1
-            self._changed.wait_for(lambda: self._calls, _IDLE_TIMEOUT)
+            self._changed.wait_for(lambda: self._calls, self._idle_timeout)
             self._idle -= 1
             if self._calls:
                 return self._calls.popleft()

@@ -634,6 +634,16 @@ def test_a_wrong_option_is_refused_before_anything_is_opened(query: str) -> None
         connect(f"amqp://guest:secret@127.0.0.1:1/?{query}")
 
 
+def test_an_enqueue_leaves_no_idle_thread_that_could_crash_a_child_of_uwsgi(world, monkeypatch):
+    monkeypatch.setattr("dibs.process.threads._IDLE_TIMEOUT", 3600.0)
+    before = set(threading.enumerate())
+    world.url = world.url.replace("127.0.0.1", "localhost")
+
+    world.open().send([job("a")])
+
+    until(lambda: "dibs-lookup" not in {each.name for each in set(threading.enumerate()) - before})
+
+
 def test_a_forked_child_has_a_connection_of_its_own(world: RabbitWorld) -> None:
     broker = world.open()
     consumer = broker.consume(["a"], limit=4)

@@ -53,7 +53,7 @@ async def with_password(given: pika.ConnectionParameters, login: Login | None) -
     if login is None:
         return given
     # User code must not find an event loop. The shared threads may all be waiting for this login.
-    context, threads = contextvars.copy_context(), Pool(CALL_THREAD, is_daemon=False)
+    context, threads = contextvars.copy_context(), Pool(CALL_THREAD, is_daemon=False, keeps_idle=False)
     try:
         password = (await threads.run(lambda: context.run(login)))["password"]
     except BrokerError as error:

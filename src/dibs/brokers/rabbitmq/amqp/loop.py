@@ -46,7 +46,7 @@ class Loop(asyncio.SelectorEventLoop):
         self._io_thread = threading.Thread(target=self._run_to_end, name=name, daemon=True)
         self._pid = PID.get()
         self._turn = threading.Lock()
-        self._lookups = Pool("dibs-lookup", is_daemon=True)
+        self._lookups = Pool("dibs-lookup", is_daemon=True, keeps_idle=False)
         self._scope_tasks: set[asyncio.Task[None]] = set()
 
     def start(self, main: Coroutine[Any, Any, None]) -> None:
