@@ -43,6 +43,16 @@ def classy(project):
     (project.directory / "manage.py").write_text(
         "from configurations.management import *\nexecute_from_command_line()"
     )
+    project.append(
+        "mysite/__init__.py",
+        """
+        # django-configurations 2.5.1 has only `load_module`, which Python no longer calls.
+        from configurations.importer import ConfigurationLoader as Loader
+
+        Loader.create_module = lambda loader, spec: None
+        Loader.exec_module = lambda loader, module: loader.spec.loader.exec_module(module) or loader.load_module(module.__name__)
+        """,
+    )
     project.env |= {"DJANGO_SETTINGS_MODULE": "mysite.classy", "DJANGO_CONFIGURATION": "Dev"}
     return project
 

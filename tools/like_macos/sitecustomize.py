@@ -44,11 +44,11 @@ class System(ModuleType):
 
     @property
     def platform(self):
-        return "darwin" if package_of(sys._getframe(1)) in ("dibs", "tests") else vars(self)["platform"]
+        return "darwin" if package_of(sys._getframe(1)) in ("dibs", "tests") else vars(self)["_platform"]
 
     @platform.setter
     def platform(self, value):
-        vars(self)["platform"] = value
+        vars(self)["_platform"] = value
 
 
 def refuse_proc(path):
@@ -113,7 +113,9 @@ def socketpair(*arguments, real=socket.socketpair):
     return ends
 
 
+sys._platform = vars(sys).pop("platform")  # specialized bytecode would read it, and skip the property
 sys.__class__ = System
+os.process_cpu_count = os.cpu_count
 sys.addaudithook(audit)
 ctypes.CDLL.__getattr__ = find_symbol
 os.stat, os.killpg = checked_stat, killpg
