@@ -20,8 +20,8 @@ from packaging.utils import canonicalize_name
 ROOT = Path(__file__).resolve().parent.parent
 #: The pinned versions of these conflict with a lowest version, so pip chooses others.
 _UNPINNED = {"fastapi", "opentelemetry-sdk", "opentelemetry-semantic-conventions", "psycopg-binary"}
-#: With the pinned versions of these, Starlette 0.40 gives warnings, which fail the tests.
-_FOR_STARLETTE = ("anyio==4.11.0", "python-multipart==0.0.12")
+#: With the pinned version of this, the lowest Starlette gives warnings, which fail the tests.
+_FOR_STARLETTE = ("anyio==4.11.0",)
 
 
 def main() -> int:

@@ -50,7 +50,7 @@ def classy(project):
         from configurations.importer import ConfigurationLoader as Loader
 
         Loader.create_module = lambda loader, spec: None
-        Loader.exec_module = lambda loader, module: loader.spec.loader.exec_module(module) or loader.load_module(module.__name__)
+        Loader.exec_module = lambda own, new: own.spec.loader.exec_module(new) or own.load_module(new.__name__)
         """,
     )
     project.env |= {"DJANGO_SETTINGS_MODULE": "mysite.classy", "DJANGO_CONFIGURATION": "Dev"}

@@ -36,7 +36,8 @@ def fork_in_c() -> int:
         reading, writing = os.pipe()
         if not (pid := ctypes.PyDLL(None).fork()):
             os.read(reading, 1)
-            ctypes.pythonapi._PyParkingLot_AfterFork()  # the sweep's own threads wait for locks; see "Limits on forks"
+            # The sweep's own threads wait for locks, which would crash Python. See "Limits on forks" in the manual.
+            ctypes.pythonapi._PyParkingLot_AfterFork()
         elif _times_of_sleepers() == before:
             os.write(writing, b"!")
         else:

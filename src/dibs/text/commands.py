@@ -21,12 +21,12 @@ _DJANGO_APP = "dibs.django.worker:"
 MANAGE_VARIABLE = "_DIBS_MANAGE"
 #: The extras, as in `pyproject.toml`. The package's metadata has them too, but a vendored copy has no metadata.
 REQUIREMENTS = {
-    "dashboard": ("jinja2>=3.1", "starlette>=0.40", "uvicorn>=0.30"),
+    "dashboard": ("jinja2>=3.1", "starlette>=0.49.1", "uvicorn>=0.38"),
     "otel": ("opentelemetry-api>=1.25",),
     "postgres": ("psycopg[binary]>=3.3.6",),
     "rabbitmq": ("pika>=1.5.2,<1.6",),
     "secrets": ("cryptography>=42",),
-    "sentry": ("sentry-sdk>=2.0.1",),
+    "sentry": ("sentry-sdk>=2.20",),
 }
 
 
