@@ -46,7 +46,7 @@ WAYS = {
     "to_thread": lambda name: asyncio.to_thread(upload, name),
     "default_pool": lambda name: asyncio.get_running_loop().run_in_executor(None, upload, name),
     "thread_pool": lambda name: asyncio.wrap_future(threads.submit(upload, name)),
-    "anyio": lambda name: anyio.to_thread.run_sync(upload, name),
+    "anyio": lambda name: anyio.to_thread.run_sync(upload, name, abandon_on_cancel=True),
     "thread": in_own_thread,
     "program": in_program,
     "process_pool": lambda name: asyncio.get_running_loop().run_in_executor(processes, upload, name),

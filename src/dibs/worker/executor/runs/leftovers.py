@@ -199,7 +199,7 @@ def _is_in_anyio_thread(watch: object) -> bool:
         return False
     for top in innermost_frames().values():
         for frame in calls(top):
-            if frame.f_code.co_qualname == "WorkerThread.run":
+            if frame.f_code.co_qualname in {"WorkerThread.run", "WorkerThread._run_job"}:  # the second from 4.17 on
                 context = frame.f_locals.get("context")
                 if isinstance(context, Context) and context.copy().run(watch_here) is watch:
                     return True
