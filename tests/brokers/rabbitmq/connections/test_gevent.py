@@ -39,3 +39,14 @@ def test_no_other_greenlet_sees_the_connections_loop(rabbit_node):
         ran = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
 
     assert (ran.stdout, ran.stderr) == ("True\n{None} None\n", "")
+
+
+def test_a_coroutine_can_make_a_blocking_enqueue(rabbit_node):
+    script = SCRIPT.partition("def look")[0] + "task.enqueue()\n"
+    script += "async def view(): task.enqueue()\nasyncio.run(view())\napp.close()"
+
+    with closing(RabbitWorld(rabbit_node)) as world:
+        command = [sys.executable, "-c", script, rabbit_node.url, world.namespace]
+        ran = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+
+    assert (ran.returncode, ran.stderr) == (0, "")

@@ -1,7 +1,7 @@
 """A connection's event loop and its thread, usable in every phase of a process.
 
-Python starts no thread while it finalizes. uWSGI's master gets one only
-when it waits for a result. Callers then run the loop themselves for as long as they wait for it.
+Python starts no thread while it finalizes. uWSGI's master gets one only when it waits for a result.
+Callers then run the loop themselves for as long as they wait for it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from contextvars import Context
-from typing import Any, TypeVarTuple
+from typing import Any
 
 from dibs.brokers.rabbitmq.amqp.shared_loop import LOOP_SCOPE, LoopScope
 from dibs.process.threads import Pool
@@ -29,7 +29,7 @@ _TURN = 0.002
 #: How many wake-ups are merged into one.
 WAKES = 4096
 
-_Ts = TypeVarTuple("_Ts")
+type _Running = tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None]
 
 
 class Loop(asyncio.SelectorEventLoop):
@@ -76,8 +76,8 @@ class Loop(asyncio.SelectorEventLoop):
             scope.adopt(task)
         return task
 
-    def call_at(
-        self, when: float, callback: Callable[[*_Ts], object], *args: *_Ts, context: Context | None = None
+    def call_at[*Ts](
+        self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Context | None = None
     ) -> asyncio.TimerHandle:
         """Start a timer. In a scope, it does nothing after the scope has closed."""
         if (scope := LOOP_SCOPE.get()) is not None:
@@ -177,12 +177,23 @@ class Loop(asyncio.SelectorEventLoop):
     def _on_this_thread(self) -> Iterator[None]:
         """Suspend the caller's own loop, if it has one: asyncio allows one running loop per thread."""
         with self._turn:
-            outer = asyncio._get_running_loop()  # noqa: SLF001 -- exported for implementers of loops
-            asyncio._set_running_loop(None)  # noqa: SLF001
+            outer = _swap_running(None, None)
             try:
                 yield
             finally:
-                asyncio._set_running_loop(outer)  # noqa: SLF001
+                _swap_running(*outer)
+
+
+def _swap_running(loop: asyncio.AbstractEventLoop | None, task: asyncio.Task[Any] | None) -> _Running:
+    """Set this thread's running loop and task, and return the former ones. The task also belongs to the thread."""
+    old_loop = asyncio._get_running_loop()  # noqa: SLF001 -- these are exported for implementers of loops
+    old_task = None if old_loop is None else asyncio.current_task(old_loop)
+    if old_loop is not None and old_task is not None:
+        asyncio._leave_task(old_loop, old_task)  # noqa: SLF001
+    asyncio._set_running_loop(loop)  # noqa: SLF001
+    if loop is not None and task is not None:
+        asyncio._enter_task(loop, task)  # noqa: SLF001
+    return old_loop, old_task
 
 
 @contextmanager
@@ -197,14 +208,12 @@ def _hidden_from_other_greenlets() -> Iterator[None]:
         return
     greenlet = sys.modules["greenlet"]
     own, earlier = greenlet.getcurrent(), greenlet.gettrace()
-    aside: asyncio.AbstractEventLoop | None = None
+    aside: _Running = None, None
 
     def swap(event: str, greenlets: tuple[Any, Any]) -> None:
         nonlocal aside
         if own in greenlets:
-            running = asyncio._get_running_loop()  # noqa: SLF001 -- exported for implementers of loops
-            asyncio._set_running_loop(aside)  # noqa: SLF001
-            aside = running
+            aside = _swap_running(*aside)
         if earlier is not None:
             earlier(event, greenlets)
 
