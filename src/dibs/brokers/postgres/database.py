@@ -6,7 +6,7 @@ import functools
 import math
 import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from dibs.brokers.postgres import errors, installer, url_options, vanished
@@ -48,9 +48,11 @@ _DEFAULTS = {
 _PROBES = 4
 
 _CLOCK = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint"
+# The last column spares the other statements of its round trip the role's timeout.
 _GREETING = f"""
 SELECT pg_backend_pid(), current_setting('server_encoding'), current_setting('synchronous_commit'),
-       current_setting('transaction_read_only') = 'off', {vanished.MAY_MARK}
+       current_setting('transaction_read_only') = 'off', {vanished.MAY_MARK},
+       set_config('statement_timeout', '0', true)
 """
 # A proxy, like a pooler, tells its clients another process id. But only a proxy starts a session for this very login,
 # with this client's name and encoding. A pooler sets them later, in a session that it has started itself.
@@ -141,16 +143,20 @@ class Database:
         timeout: float | None = None,
         lock_timeout: float = math.inf,
         silence: float | None = None,
+        idle_timeout: float = 0.0,
+        frequent: Sequence[str] = (),
         first: Callable[[PostgresConnection], None] | None = None,
         begun: login.Begun | None = None,
     ) -> PostgresConnection:
-        """Open a connection, and create what the schema lacks.
+        """Open a connection, and create what the schema lacks. Usually two round trips follow the login.
 
         Args:
             installs: False neither creates nor checks anything.
             timeout: the most seconds to wait for each step. Default: the database's.
             lock_timeout: lowers the seconds that a statement waits for a lock.
             silence: see `PostgresConnection.silence`. The user's `tcp_user_timeout` replaces it.
+            idle_timeout: the seconds after which the server ends a direct connection that is idle; 0 for never.
+            frequent: the statements that a direct connection prepares. It needs `installs`.
             first: queues statements for the first round trip, before it is known whether a pooler is in between.
             begun: see `login.log_in`.
         """
@@ -162,7 +168,9 @@ class Database:
         if role := options.pop("role", None):  # not a parameter of the login, which a pooler would refuse
             settings["role"] = role
         own = options.get("options", os.environ.get("PGOPTIONS", ""))
-        probes = {name: value for name, value in vanished.PROBES.items() if name not in own.replace("-", "_")}
+        direct = {name: value for name, value in vanished.PROBES.items() if name not in own.replace("-", "_")}
+        if idle_timeout:
+            direct["idle_session_timeout"] = str(round(idle_timeout * 1000))
         is_fixed = options.pop("fixed", None)
         libpq = login.log_in(
             options,
@@ -184,9 +192,10 @@ class Database:
             if first is not None:
                 first(connection)
             client = _Client(libpq.backend_pid, _application_name(options), began)
-            self._greet(connection, client, settings, probes, is_checked=installs)
+            missing = self._greet(connection, client, settings, direct, is_checked=installs)
             if installs:
-                self._install(connection)
+                self._install(connection, missing, frequent)
+            connection.flush()
         except BaseException:
             connection.close()
             raise
@@ -207,17 +216,19 @@ class Database:
         connection: PostgresConnection,
         client: _Client,
         settings: dict[str, str],
-        probes: dict[str, str],
+        direct: dict[str, str],
         *,
         is_checked: bool,
-    ) -> None:
+    ) -> list[str]:
+        """Queue the settings, `direct` only without a pooler. If `is_checked`, return `installer.missing`."""
         major, minor = divmod(connection.server_version, 10_000)
         self.server = f"PostgreSQL {major}.{minor}"
         if is_checked and major < OLDEST_SERVER:
             raise StoreUnusable(f"{self.location} is {self.server}. dibs needs PostgreSQL {OLDEST_SERVER} or newer.")
         greeting = connection.execute(_GREETING)
+        find_missing = installer.ask_missing(connection, self.schema) if is_checked else list
         self.read_clock(connection)
-        backend, encoding, commit, is_writable, may_mark = greeting.fetchone()
+        backend, encoding, commit, is_writable, may_mark, _ = greeting.fetchone()
         self._was_writable |= is_writable
         if not is_writable:  # the next login must be able to find the primary
             self._hosts.last = None
@@ -232,14 +243,19 @@ class Database:
         settings |= {name: "0" for name, release in _NEWER_TIMEOUTS.items() if major >= release}
         pooler = self._address.options.get("pooler")
         is_pooled = pooler == "on" if pooler else backend != client.backend and _is_pooler(connection, client)
-        settings |= {} if is_pooled else probes
+        settings |= {} if is_pooled else direct
         calls = [f"set_config('{name}', {binding.literal(value)}, {{is_local}})" for name, value in settings.items()]
         connection.is_marked = is_pooled and may_mark
         calls += [vanished.mark()] if connection.is_marked else []
         connection.configure(f"SELECT {', '.join(calls)}", is_pooled=is_pooled)
+        return find_missing()
 
-    def _install(self, connection: PostgresConnection) -> None:
-        missing = installer.missing(connection, self.schema)
+    def _install(self, connection: PostgresConnection, missing: list[str], frequent: Sequence[str]) -> None:
+        is_whole = not missing
+        if is_whole:
+            connection.prepare(frequent)
+        else:
+            connection.flush()  # the settings must outlast an attempt that fails
         if "dibs_meta" in missing:
             if not self._may_create:
                 raise StoreUnusable(
@@ -261,6 +277,8 @@ class Database:
             find_outdated = installer.ask_outdated(connection, self.schema)
         if (outdated := find_outdated()) and self._may_create and not self._has_warned:
             self._update_enqueue(connection, outdated)
+        if not is_whole:
+            connection.prepare(frequent)
         self.installation = connection.installation
 
     def _update_enqueue(self, connection: PostgresConnection, outdated: OutdatedEnqueue) -> None:

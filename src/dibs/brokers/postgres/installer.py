@@ -144,9 +144,19 @@ def tables() -> dict[str, str]:
 
 def missing(connection: PostgresConnection, schema: str) -> list[str]:
     """Return the keys of `objects` that programs need and the database lacks, after "" if it lacks the schema."""
-    (present,) = connection.execute_verbatim(f"SELECT {_present(schema)}").fetchone()
-    needed = [name for name in objects() if name != _ENQUEUE]
-    return ["", *needed] if present is None else [name for name in needed if name not in present]
+    return ask_missing(connection, schema)()
+
+
+def ask_missing(connection: PostgresConnection, schema: str) -> Callable[[], list[str]]:
+    """Queue the question of `missing`. Return a function that reads the answer."""
+    rows = connection.execute_verbatim(f"SELECT {_present(schema)}")
+
+    def read() -> list[str]:
+        (present,) = rows.fetchone()
+        needed = [name for name in objects() if name != _ENQUEUE]
+        return ["", *needed] if present is None else [name for name in needed if name not in present]
+
+    return read
 
 
 def ask_outdated(connection: PostgresConnection, schema: str) -> Callable[[], OutdatedEnqueue | None]:

@@ -156,11 +156,9 @@ class _Lender:
         session = self._session
         if session is None or not self._is_usable(session):
             self.disconnect()
-            connection = self._database.connect(timeout=timeout, begun=self.begun)
-            if not connection.is_pooled:  # a pooler's sessions serve other clients too
-                connection.execute_verbatim(f"SET idle_session_timeout = {round(_IDLE * 1000)}")
-                connection.flush()
-                connection.prepare(self._frequent)
+            connection = self._database.connect(
+                timeout=timeout, idle_timeout=_IDLE, frequent=self._frequent, begun=self.begun
+            )
             session = self._session = PostgresSession(self._database, connection)
             self._tried, self._has_warned = time.monotonic(), False
         session.connection.timeout, session.connection.repeats_commits = self._database.patience(timeout), False
