@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 
     from dibs.client.chunks import AsyncChunkIterator, ChunkIterator
     from dibs.client.streams import Reader
+    from dibs.ledger.ledger import Ledger
     from dibs.stream import Stream
 else:
     AsyncChunkIterator = LazyGeneric("dibs.client.chunks", "AsyncChunkIterator")
@@ -113,7 +114,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
             UnknownJob: the job does not exist, or its record was removed.
             BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
         """
-        return self._read("summary").status
+        return self._ask(lambda ledger: ledger.status(self.id))
 
     def info(self) -> JobInfo:
         """Return the job's record: times, tags, runs, error, progress and log.
@@ -224,14 +225,17 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         timeout, in_timed_thread = _check_timeout(timeout), state_of(self._source).in_timed_thread
         with self._timing(timeout):
             ending = await (in_timed_thread(0, self._read_ending) if timeout == 0 else self._await_end(timeout))
-            if not self.task and ending is not None and ending.result is not None:
-                return await in_timed_thread(timeout, lambda: self._result_of(ending))  # it reads the task's name
+            if ending is not None and (ending.is_cut or (not self.task and ending.result is not None)):
+                return await in_timed_thread(timeout, lambda: self._result_of(ending))  # it may ask the broker
             return self._result_of(ending)
 
-    @guarded
     def _read(self, depth: Depth) -> JobInfo:
+        return self._ask(lambda ledger: ledger.job(self.id, depth=depth))
+
+    @guarded
+    def _ask[T](self, ask: Callable[[Ledger], T | None]) -> T:
         broker = self._broker
-        while (found := broker.ledger.job(self.id, depth=depth)) is None:
+        while (found := ask(broker.ledger)) is None:
             # On RabbitMQ, the ledger may not yet have a job that was enqueued just now.
             if broker.capabilities.is_ledger_exact or not self._is_fresh:
                 raise self._unknown()
@@ -350,7 +354,7 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """Return how the job ended, without waiting. Raise `ResultPending` if it is unfinished."""
         ledger = self._broker.ledger
         ending = ledger.endings([self.id]).get(self.id)
-        if ending is None and (found := ledger.job(self.id)) is not None:
+        if ending is None and (found := ledger.job(self.id, depth="summary")) is not None:
             raise self._pending(0, unserved.explain(self._broker, self.id, found.queue))
         return Ending(status="forgotten") if ending is None and self._is_ours else ending
 
@@ -359,12 +363,13 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """Return the job's result, or raise the error that explains why there is none."""
         if ending is None:
             raise self._unknown()
+        if ending.is_cut:
+            ending = self._broker.ledger.endings([self.id]).get(self.id, Ending(status="forgotten"))
         if ending.status == "done" and ending.result is not None:
-            return self._decode(ending.result, ending.note)
+            return self._decode(ending.result, ending.note, self.task or ending.task)
         raise _no_result(ending, self._name(), self.id)
 
-    def _decode(self, result: bytes, note: str | None) -> R_co:
-        task = self.task
+    def _decode(self, result: bytes, note: str | None, task: str | None) -> R_co:
         if not task:
             found = self._broker.ledger.job(self.id, depth="summary")
             task = "" if found is None else found.task or ""

@@ -231,7 +231,7 @@ class _Ledger:
 
     def __getattr__(self, name: str) -> Any:
         attribute = getattr(self._broker().ledger, name)
-        is_lent = name in {"job", "find", "jobs", "unfinished", "workers"}
+        is_lent = name in {"status", "job", "find", "jobs", "unfinished", "workers"}
         return _reading_in(self._transaction, attribute) if is_lent else attribute
 
     def __setattr__(self, name: str, value: object) -> None:

@@ -107,7 +107,7 @@ def report(broker: Broker, job_id: str, queue: str) -> bool:
 
 
 def _find_queue(broker: Broker, job_id: str) -> str:
-    found = broker.ledger.job(job_id)
+    found = broker.ledger.job(job_id, depth="summary")
     return "" if found is None else found.queue
 
 

@@ -262,6 +262,10 @@ class Ending(msgspec.Struct, frozen=True, kw_only=True):
     note: str | None = None
     reason: str | None = None
     error: str | None = None
+    #: The task of a job that is done, if the same read had it.
+    task: str | None = None
+    #: The result was left out, because its size would hold up other callers. `Ledger.endings` has it.
+    is_cut: bool = False
 
 
 class JobSelection(msgspec.Struct, frozen=True, kw_only=True):

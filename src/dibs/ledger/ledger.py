@@ -16,6 +16,7 @@ from dibs.ledger.job_info import (
     Matches,
     Page,
     SelectedJob,
+    Status,
 )
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
@@ -54,6 +55,10 @@ class Ledger(Protocol):
         Raises:
             LedgerUnavailable: the ledger cannot be read.
         """
+        ...
+
+    def status(self, id: str) -> Status | None:  # noqa: A002 -- the word of the API
+        """Return the status that `job` would report, at a lower cost."""
         ...
 
     def job(self, id: str, *, depth: Depth = "details") -> JobInfo | None:  # noqa: A002 -- the word of the API
@@ -159,7 +164,7 @@ class Ledger(Protocol):
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future for the job's ending. Waiters are notified; a thousand futures share one subscription.
 
-        The future's result is None if the job is unknown. Cancel the future to stop waiting.
+        The future's result is None if the job is unknown. It may be cut. Cancel the future to stop waiting.
 
         Args:
             id: the job's id.
@@ -206,7 +211,7 @@ class Ledger(Protocol):
         ...
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
-        """Return the endings of the jobs among `ids` that have ended. Does not wait."""
+        """Return the endings of the jobs among `ids` that have ended. Does not wait, and cuts none."""
         ...
 
     def minutes(self, since: int) -> list[Minute]:

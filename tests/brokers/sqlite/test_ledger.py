@@ -658,7 +658,7 @@ def test_who_waits_while_the_broker_is_closed_writes_into_nobody_elses_file(
         return {}
 
     monkeypatch.setattr(waits, "_read", close)
-    future = waits.watch(message.id, is_ours=True)
+    future = waits.watch(message.id)
 
     with pytest.raises(BrokerUnavailable):
         future.result(TIMEOUT)

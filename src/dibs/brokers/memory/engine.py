@@ -102,10 +102,10 @@ class MemoryEngine(Engine):
     def consume(self, queues: Sequence[str], *, prefix: str) -> MemoryConsumer:
         return MemoryConsumer(self.database, self.notifier, queues, prefix=prefix)
 
-    def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:  # noqa: ARG002
+    def watch(self, job_id: str, *, prefix: str) -> Future[Ending | None]:  # noqa: ARG002
         """See `Engine.watch`. Each app has its own database, so there is no prefix."""
         with self.session():
-            return self.notifier.watch(job_id, is_ours=is_ours)
+            return self.notifier.watch(job_id)
 
     def examine(self, *, is_deep: bool) -> Diagnostics:  # noqa: ARG002
         return Diagnostics(location=self.location, server=self.capabilities.server)

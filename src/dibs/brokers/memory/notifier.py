@@ -52,7 +52,7 @@ class MemoryNotifier:
                     self.watchers.setdefault(job_id, []).extend(self.watchers.pop(call))
             ended = dict.fromkeys([*changes.done, *(event.id for event in changes.ended)])
             if watched := [job_id for job_id in ended if job_id in self.watchers]:
-                self._resolve(watched, missing=_FORGOTTEN)
+                self._resolve(watched)
 
     def make_up(self) -> None:
         """Send the wake-ups that an interrupted call may have left out. Call it inside `MemoryDatabase.read`."""
@@ -60,19 +60,19 @@ class MemoryNotifier:
             mailbox.has_cancels = True
             mailbox.waker.wake()
         if self.watchers and not self._database.is_interrupted():
-            self._resolve(list(self.watchers), missing=_FORGOTTEN)
+            self._resolve(list(self.watchers))
 
-    def watch(self, job_id: str, *, is_ours: bool) -> Future[Ending | None]:
+    def watch(self, job_id: str) -> Future[Ending | None]:
         """See `Engine.watch`. Call it inside `MemoryDatabase.read`."""
         future: Future[Ending | None] = Future()
         job_id = merges.resolve(self._database.connection, [job_id])[job_id]
         self.watchers.setdefault(job_id, []).append(future)
         future.add_done_callback(functools.partial(self._forget, job_id))
-        self._resolve([job_id], missing=_FORGOTTEN if is_ours else None)
+        self._resolve([job_id])
         return future
 
-    def _resolve(self, ids: list[str], *, missing: Ending | None) -> None:
-        for job_id, ending in merges.outcomes(self._database.connection, ids, prefix="", missing=missing).items():
+    def _resolve(self, ids: list[str]) -> None:
+        for job_id, ending in merges.outcomes(self._database.connection, ids, prefix="", missing=_FORGOTTEN).items():
             for future in self.watchers.get(job_id, ()):
                 self._database.call_unlocked(functools.partial(_set_result, future, ending))
             self.watchers.pop(job_id, None)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, closing, contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -16,6 +16,7 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.producer import BODY_BYTES, FREQUENT, Producer
 from dibs.brokers.postgres.session import PostgresSession
+from dibs.brokers.postgres.shared_reads import SharedReads
 from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
@@ -53,6 +54,7 @@ class PostgresEngine(Engine):
         self.location = self._database.location
         self._shared = SharedSession(self._database, FREQUENT)
         self._producer = Producer(self._database, self._shared)
+        self._reads = SharedReads(self._shared)
         self._consumers: list[PostgresConsumer] = []
 
     @property
@@ -69,6 +71,17 @@ class PostgresEngine(Engine):
     def snapshot(self) -> Iterator[PostgresConnection]:
         with self.session() as session, session.connection.transaction(is_snapshot=True):
             yield session.connection
+
+    @contextmanager
+    def long_snapshot(self) -> Iterator[PostgresConnection]:
+        lending = self._shared.lend_for_long() if READ_ON.get() is None else self.session()
+        with lending as session, session.connection.transaction(is_snapshot=True):
+            yield session.connection
+
+    def query(self, statement: str, parameters: Mapping[str, str | int]) -> list[Any]:
+        if READ_ON.get() is None:
+            return self._reads.query(statement, parameters)
+        return super().query(statement, parameters)
 
     def now(self) -> int:
         return self._database.clock.now()
@@ -88,8 +101,8 @@ class PostgresEngine(Engine):
         self._consumers = [*(each for each in self._consumers if not each.is_closed), consumer]
         return consumer
 
-    def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
-        return self._results.watch(job_id, prefix=prefix, is_ours=is_ours)
+    def watch(self, job_id: str, *, prefix: str) -> Future[Ending | None]:
+        return self._results.watch(job_id, prefix=prefix)
 
     def close(self) -> None:
         for consumer in self._consumers:
@@ -158,4 +171,4 @@ class PostgresEngine(Engine):
     def _results(self) -> Results:
         from dibs.brokers.postgres.results import Results  # noqa: PLC0415
 
-        return Results(self._database, self._shared.lend)
+        return Results(self._database)

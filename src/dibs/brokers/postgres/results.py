@@ -10,15 +10,12 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import AbstractContextManager
 
 from dibs.brokers.postgres import wakeups
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.libpq.binding import quote
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
-from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.ledger.watchers import FORGOTTEN, Watchers
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
@@ -42,31 +39,17 @@ _log = logging.getLogger("dibs.producer")
 
 
 class Results:
-    """Thread-safe. It works after `close`, and in a forked child.
+    """Thread-safe. It works after `close`, and in a forked child."""
 
-    Args:
-        database: opens the listening connection.
-        session: `Engine.session`, for the first check of a job.
-    """
-
-    def __init__(self, database: Database, session: Callable[[], AbstractContextManager[Session]]) -> None:
+    def __init__(self, database: Database) -> None:
         self._database = database
-        self._session = session
         #: By prefix.
         self._listeners = PerProcess[dict[str, _Listener]](dict)
 
-    def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
-        with self._session() as session, session.read():
-            ended = merges.outcomes(
-                session.connection, [job_id], prefix=prefix, missing=FORGOTTEN if is_ours else None
-            )
-        if job_id not in ended:
-            listener = self._listeners.get().setdefault(prefix, _Listener(self._database, prefix))
-            close_with(self, listener)
-            return listener.add(job_id)
-        future: Future[Ending | None] = Future()
-        future.set_result(ended[job_id])
-        return future
+    def watch(self, job_id: str, *, prefix: str) -> Future[Ending | None]:
+        listener = self._listeners.get().setdefault(prefix, _Listener(self._database, prefix))
+        close_with(self, listener)
+        return listener.add(job_id)
 
     def close(self) -> None:
         """Stop waiting. Pending futures get an error."""
@@ -157,7 +140,9 @@ class _Listener:
         connection = self._connection = self._connection or self._connect()
         begun = time.monotonic()
         with connection.reading():
-            ended = merges.outcomes(connection, self._watchers.ids(), prefix=self._prefix, missing=FORGOTTEN)
+            ended = merges.outcomes(
+                connection, self._watchers.ids(), prefix=self._prefix, missing=FORGOTTEN, may_cut=True
+            )
         took = time.monotonic() - begun
         self._has_warned = False
         self._watchers.resolve(ended)

@@ -10,7 +10,8 @@ import logging
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 
 from dibs.brokers.postgres import vanished
 from dibs.brokers.postgres.database import Database
@@ -18,10 +19,10 @@ from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.brokers.postgres.libpq import login
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.session import PostgresSession
-from dibs.errors import BrokerBusy, BrokerError
+from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.process.deadlines import limited, wait_while_answered
 from dibs.process.interruptions import ensuring
-from dibs.system.blocking import is_held
+from dibs.system.blocking import is_held, release_if_held
 from dibs.system.forks import PerProcess
 
 #: Seconds after which the connection is tried before its next use, and the most seconds for that. A router may have
@@ -78,6 +79,22 @@ class SharedSession:
             lender.release()  # the first call may have been interrupted
             raise
 
+    @contextmanager
+    def lend_for_long(self) -> Iterator[PostgresSession]:
+        """Lend a new connection for a download, to one thread at a time. If the server refuses it, do as `lend`."""
+        turn, timeout = self._lender.get().long_turn, self._database.timeout
+        with ensuring(partial(release_if_held, turn)), ExitStack() as stack:
+            turn.acquire(timeout=limited(timeout))  # a download that takes longer is joined by a second one
+            try:
+                session = stack.enter_context(self.lend(is_separate=True))
+            except AccessRefused, BrokerUnavailable:
+                session = stack.enter_context(self.lend())
+            try:
+                yield session
+            except ConnectionLost as error:
+                error.patience = timeout
+                raise
+
     def is_lent_here(self) -> bool:
         """Tell whether the calling thread has the session."""
         return is_held(self._lender.get().lock)
@@ -97,6 +114,8 @@ class _Lender:
 
     def __init__(self, database: Database, frequent: Sequence[str]) -> None:
         self.lock = threading.RLock()
+        #: Held by the thread that has the connection of `lend_for_long`.
+        self.long_turn = threading.RLock()
         self.begun: login.Begun = {}
         self._frequent = frequent
         self._database = database

@@ -13,13 +13,14 @@ from collections.abc import Collection, Mapping
 from dibs.brokers.tables.connection import Connection
 from dibs.model.names import family_of, is_family
 
-# Reads the list of queues, and the primary key of dibs_owners for each.
-_FOREIGN_QUEUES = """
-SELECT name FROM dibs_queues
-WHERE substr(name, 1, length(:prefix)) = :prefix AND substr(name, length(:prefix) + 1) LIKE '%.%' AND coalesce(
+#: A condition on the list of queues: the name begins with the prefix, but the stored claims give it to another app.
+IS_UNCLAIMED = """
+substr(name, 1, length(:prefix)) = :prefix AND substr(name, length(:prefix) + 1) LIKE '%.%' AND coalesce(
     (SELECT max(CASE WHEN namespace = :prefix THEN 1 ELSE 0 END) FROM dibs_owners WHERE queue = name),
     length(:prefix)) = 0
 """
+# Reads the list of queues, and the primary key of dibs_owners for each.
+_UNCLAIMED = f"SELECT name FROM dibs_queues WHERE {IS_UNCLAIMED}"  # noqa: S608 -- of constants
 # Served by the index of the ids.
 JOBS_IN = """
 SELECT id FROM dibs_jobs
@@ -68,10 +69,17 @@ class AppScope:
         """Return the stored names that begin with the prefix but are another app's, except the `named` queues."""
         if self._own_queues is None:
             return frozenset()
-        found = frozenset(name for (name,) in connection.execute(_FOREIGN_QUEUES, {"prefix": self.prefix}))
+        return self.foreign_among(
+            [name for (name,) in connection.execute(_UNCLAIMED, {"prefix": self.prefix})], named
+        )
+
+    def foreign_among(self, unclaimed: Collection[str], named: Collection[str] = ()) -> frozenset[str]:
+        """Do as `foreign_queues` for stored names that meet `IS_UNCLAIMED`."""
+        if self._own_queues is None:
+            return frozenset()
         own = [self.prefix + name for name in (*self._own_queues, *named)]
         families = list(filter(is_family, own))
-        return frozenset(name for name in found.difference(own) if not family_of(name, families))
+        return frozenset(name for name in frozenset(unclaimed).difference(own) if not family_of(name, families))
 
     def own_jobs(self, connection: Connection, jobs: Mapping[str, str]) -> Mapping[str, str]:
         """Return the entries of `jobs`, a mapping to job ids, whose job is not in a foreign queue."""

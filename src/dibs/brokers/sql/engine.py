@@ -8,10 +8,10 @@ a disk. `tests/conformance/` holds the contract.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dibs.brokers.contract import Capabilities, Consumer
 from dibs.brokers.sql.rows import MAX_BODY_BYTES, NewJobs
@@ -81,8 +81,8 @@ class Engine(Protocol):
         """Register a worker, and run an `SqlConsumer` on its `WorkerSession`. The names include the namespace."""
 
     @abstractmethod
-    def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
-        """Return a future of a job's end, as `queries.outcomes` reports it. See `Ledger.watch`."""
+    def watch(self, job_id: str, *, prefix: str) -> Future[Ending | None]:
+        """Return a future of the end of a job that has existed, as `merges.outcomes` reports it."""
 
     @abstractmethod
     def examine(self, *, is_deep: bool) -> Diagnostics:
@@ -91,6 +91,15 @@ class Engine(Protocol):
     @abstractmethod
     def close(self) -> None:
         """Close all sessions. Safe to call twice."""
+
+    def query(self, statement: str, parameters: Mapping[str, str | int]) -> list[Any]:
+        """Return the rows of one statement that reads little. Concurrent calls may share a round trip."""
+        with self.snapshot() as connection:
+            return connection.execute(statement, parameters).fetchall()
+
+    def long_snapshot(self) -> AbstractContextManager[Connection]:
+        """Do as `snapshot` for a download that must not hold up other calls."""
+        return self.snapshot()
 
     def now(self) -> int:
         """Return the time by which stored times are compared, in ms since 1970. Opens nothing."""

@@ -133,8 +133,8 @@ class SqliteEngine(Engine):
 
         return SqlConsumer(self._open().join(queues), queues, prefix=prefix)
 
-    def watch(self, job_id: str, *, prefix: str, is_ours: bool) -> Future[Ending | None]:
-        return self._open().waiting(prefix).watch(job_id, is_ours=is_ours)
+    def watch(self, job_id: str, *, prefix: str) -> Future[Ending | None]:
+        return self._open().waiting(prefix).watch(job_id)
 
     def close(self) -> None:
         opened, self._opened = self._opened, None

@@ -58,14 +58,8 @@ class ResultWaiter:
                 store.disconnect(self._connection)
                 raise
 
-    def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
-        """Return a future of the job's end. See `Ledger.watch`."""
-        with suppress(BrokerError):  # the check below reports it
-            # This comes first, because the thread takes every missing job for a forgotten one.
-            if not is_ours and self._read([id], missing=None) == {id: None}:
-                unknown: Future[Ending | None] = Future()
-                unknown.set_result(None)
-                return unknown
+    def watch(self, id: str) -> Future[Ending | None]:  # noqa: A002
+        """See `Engine.watch`."""
         with self._lock:
             if self._is_closed:
                 raise BrokerUnavailable(f"The broker of {self._store.path} is closed.")
@@ -76,7 +70,7 @@ class ResultWaiter:
             self._write()  # before the check, so that any later settle wakes this process
         with suppress(InvalidStateError):  # a caller may be interrupted, so it resolves only its own future
             try:
-                for ending in self._read([id], missing=FORGOTTEN if is_ours else None).values():
+                for ending in self._read([id]).values():
                     future.set_result(ending)
             except BrokerError as error:
                 future.set_exception(error)
@@ -129,21 +123,18 @@ class ResultWaiter:
     def _poll(self, ids: Collection[str], *, is_checked: bool) -> int:
         """Resolve the futures of the jobs among these that have ended, and return the number of those jobs."""
         try:
-            ended = self._read(ids, missing=FORGOTTEN, is_checked=is_checked)
+            ended = self._read(ids, is_checked=is_checked)
         except BrokerError as error:
             self._watchers.fail(error)
             return 0
         self._watchers.resolve(ended)
         return len(ended)
 
-    def _read(
-        self, ids: Collection[str], *, missing: Ending | None, is_checked: bool = False
-    ) -> Mapping[str, Ending | None]:
+    def _read(self, ids: Collection[str], *, is_checked: bool = False) -> Mapping[str, Ending | None]:
         """Return the ends of the jobs among these that have ended.
 
         Args:
             ids: of the jobs.
-            missing: the result for a job that does not exist.
             is_checked: verify that the file is still the one that was opened.
         """
         with NO_FORK.get(), self._store.read():  # a child forked meanwhile would wait for SQLite's mutexes for ever
@@ -151,7 +142,7 @@ class ResultWaiter:
                 return {}
             if is_checked:
                 self._store.check(self._connection)
-            return merges.outcomes(self._connection, ids, prefix=self._prefix, missing=missing)
+            return merges.outcomes(self._connection, ids, prefix=self._prefix, missing=FORGOTTEN)
 
     def _renew_mask(self) -> list[str]:
         """Write the mask of the awaited jobs, and return their ids."""

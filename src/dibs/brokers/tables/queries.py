@@ -112,7 +112,8 @@ SELECT id, note, result, {BODY}, headers, log, (SELECT asked FROM dibs_cancels A
        length(result)
 FROM dibs_jobs LEFT JOIN dibs_notes ON job = id WHERE id IN (SELECT value FROM json_each(?))
 """
-DETAILS = WHOLE_DETAILS.replace(" result,", f" CASE WHEN length(result) <= {RESULT_BYTES} THEN result END,")
+_SMALL_RESULT = f" CASE WHEN length(result) <= {RESULT_BYTES} THEN result END,"
+DETAILS = WHOLE_DETAILS.replace(" result,", _SMALL_RESULT)
 PLACES_OF_IDS = """
 SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq < ? ORDER BY +seq DESC
 """
@@ -204,10 +205,11 @@ _BATCH = 10_000
 _MOST_COUNTED = 1_000_000
 # Served by the index of the ids.
 ENDINGS = f"""
-SELECT id, state, private, result, note, reason, coalesce(death_error, error) FROM dibs_jobs
+SELECT id, state, private, task, length(result), result, note, reason, coalesce(death_error, error) FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND (+state >= {DEAD} OR +due = {STALLED})
 AND queue || '' BETWEEN ? AND ?
 """
+CUT_ENDINGS = ENDINGS.replace(" result,", _SMALL_RESULT)
 EXISTING = "SELECT id FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' BETWEEN ? AND ?"
 _PROGRESS = msgspec.json.Decoder(Progress)
 _LOG = msgspec.json.Decoder(list[str])
@@ -401,18 +403,20 @@ def backlog(
     return Backlog(dict(found), is_cut)
 
 
-def endings(connection: Connection, ids: Collection[str], *, prefix: str = "") -> dict[str, Ending]:
-    """Return the endings of the ended jobs among these. `prefix`: the namespace with its dot, or ""."""
+def endings(
+    connection: Connection, ids: Collection[str], *, prefix: str = "", may_cut: bool = False
+) -> dict[str, Ending]:
+    """Return the endings of the ended jobs among these. See `job` for `prefix`, and `Ending.is_cut`."""
     bounds = prefix, prefix + _LAST_CHARACTER
-    rows = connection.execute(ENDINGS, (json.dumps(list(ids)), *bounds)).fetchall()
-    return {job_id: _to_ending(values) for job_id, *values in rows}
+    rows = connection.execute(CUT_ENDINGS if may_cut else ENDINGS, (json.dumps(list(ids)), *bounds)).fetchall()
+    return {job_id: to_ending(values) for job_id, *values in rows}
 
 
 def outcomes(
-    connection: Connection, ids: Collection[str], *, prefix: str, missing: Ending | None
+    connection: Connection, ids: Collection[str], *, prefix: str, missing: Ending | None, may_cut: bool = False
 ) -> dict[str, Ending | None]:
     """Return `endings`, and `missing` for each id that no job has. Unfinished jobs are left out."""
-    ended = endings(connection, ids, prefix=prefix)
+    ended = endings(connection, ids, prefix=prefix, may_cut=may_cut)
     if not (left := [job_id for job_id in ids if job_id not in ended]):
         return {**ended}
     rows = connection.execute(EXISTING, (json.dumps(left), prefix, prefix + _LAST_CHARACTER))
@@ -626,12 +630,15 @@ def _to_run(values: list[Any], *, is_private: bool) -> RunInfo:
     )
 
 
-def _to_ending(values: list[Any]) -> Ending:
-    state, private, result, note, reason, error = values
+def to_ending(values: list[Any]) -> Ending:
+    """Return the ending for the columns of `ENDINGS` after the id."""
+    state, private, task, result_bytes, result, note, reason, error = values
     if state in (DEAD, DELAYED):  # the error of a stalled job is about another job
         return Ending(status="dead", reason=reason, error=None if private and reason != "dependency" else error)
+    if state == DONE and private:
+        return Ending(status="done", note=note)
     if state == DONE:
-        return Ending(status="done", result=None if private else result, note=note)
+        return Ending(status="done", result=result, note=note, task=task, is_cut=bool(result_bytes) and not result)
     return Ending(status="cancelled")
 
 

@@ -10,6 +10,7 @@ from dibs.brokers.sql import app_scope, snoozes
 from dibs.brokers.sql.admin import dead_letters, moving
 from dibs.brokers.sql.gate import covers
 from dibs.brokers.sql.gate.table import HEADER
+from dibs.brokers.sql.ledger import glances
 from dibs.brokers.sql.reconciling import reading
 from dibs.brokers.tables import queries, ready, tags
 from dibs.brokers.tables.ledger import bulk_reads, letter_groups, queue_stats, unfinished
@@ -17,6 +18,7 @@ from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.brokers.tables.states import CANCELLED, DONE, READY
 from dibs.ledger.statistics import Minute
+from dibs.outcome import RESULT_BYTES
 
 #: The bits of `:statuses` that select finished jobs.
 _FINISHED = 1 << DONE | 1 << CANCELLED
@@ -136,6 +138,15 @@ WHERE job = ANY (ARRAY(SELECT id FROM dibs_calls WHERE seq IN (SELECT value FROM
 AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before THEN 1 END = 1 ORDER BY +number DESC
 """
 
+# Served by the index of the ids and by primary keys.
+_ANY_LARGE = f"""
+SELECT 1 FROM dibs_finished WHERE length(result) > {RESULT_BYTES} AND seq = ANY (ARRAY(
+    SELECT seq FROM dibs_calls WHERE id IN (SELECT value FROM json_each(?1))
+    UNION ALL
+    SELECT (SELECT seq FROM dibs_calls WHERE id = job) FROM dibs_merges
+    WHERE call IN (SELECT value FROM json_each(?1))))
+"""
+
 _SELECTING_BY_STATE = (
     *(queries.BY_SEQ, queries.FITTING_AMONG, bulk_reads.AMONG, ready.DUE, ready.PARKED),
     *(queue_stats.OVER, queue_stats.DEAD, queue_stats.DEAD_LAST, dead_letters.SMALL_LETTERS),
@@ -145,7 +156,7 @@ _SELECTING_BY_STATE = (
 )
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.WHOLE_DETAILS),
-    *(queries.PLACES_OF_IDS, queries.ENDINGS, queries.EXISTING),
+    *(queries.PLACES_OF_IDS, queries.ENDINGS, queries.CUT_ENDINGS, queries.EXISTING),
     *(queries.FITTING_TAGGED, bulk_reads.BODIES, queue_stats.RUNS, queue_stats.FAILED_LAST),
     *(dead_letters.NAMED, app_scope.JOBS_IN),
     *(moving.PARKED_AMONG, snoozes.SNOOZED, covers.JOBS, bulk_reads.TIMED_JOBS, unfinished.NAMED),
@@ -177,6 +188,8 @@ _OWN = {
 }
 REPLACED = {
     **{shared: _with_own_group(own) for shared, own in _OWN.items()},
+    glances.GLANCE: swap(glances.GLANCE, "seq FROM dibs_jobs", "seq FROM dibs_calls"),
+    glances.ANY_LARGE: _ANY_LARGE,
     reading.LAST_SEQ: swap(reading.LAST_SEQ, "dibs_jobs", "dibs_states"),
     reading.NEXT: swap(reading.NEXT, "dibs_jobs", "dibs_states"),
     reading.OUTLINES: swap(swap(reading.OUTLINES, "dibs_jobs", _UNFINISHED_JOBS), HEADER, _KEYS),

@@ -145,6 +145,10 @@ class RabbitLedger(TableLedger):
         self._on_ask()
         self._follower().refresh(self.on_progress)
 
+    def status(self, id: str) -> Status | None:  # noqa: A002 -- the word of the API
+        found = self.job(id, depth="summary")
+        return None if found is None else found.status
+
     def job(self, id: str, *, depth: Depth = "details") -> JobInfo | None:  # noqa: A002 -- the word of the API
         self.refresh()
         follower = self._follower()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping
+from functools import partial
 
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
@@ -40,14 +41,15 @@ def resolve(connection: Connection, ids: Collection[str]) -> dict[str, str]:
 
 
 def outcomes(
-    connection: Connection, ids: Collection[str], *, prefix: str, missing: Ending | None
+    connection: Connection, ids: Collection[str], *, prefix: str, missing: Ending | None, may_cut: bool = False
 ) -> dict[str, Ending | None]:
     """Do as `queries.outcomes`. A worker may merge a call after its caller has begun to wait, so follow merges."""
-    found = queries.outcomes(connection, ids, prefix=prefix, missing=missing)
+    read = partial(queries.outcomes, connection, prefix=prefix, missing=missing, may_cut=may_cut)
+    found = read(ids)
     if not (gone := [job_id for job_id, ending in found.items() if ending is missing]):
         return found
     merged = {call: job_id for call, job_id in resolve(connection, gone).items() if call != job_id}
-    ended = queries.outcomes(connection, set(merged.values()), prefix=prefix, missing=missing) if merged else {}
+    ended = read(set(merged.values())) if merged else {}
     unmerged = {job_id: ending for job_id, ending in found.items() if job_id not in merged}
     return unmerged | {call: ended[job_id] for call, job_id in merged.items() if job_id in ended}
 

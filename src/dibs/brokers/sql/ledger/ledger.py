@@ -14,7 +14,8 @@ from dibs.brokers.sql.app_scope import AppScope
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.gate import merges
-from dibs.brokers.sql.ledger import stack_requests
+from dibs.brokers.sql.ledger import glances, stack_requests
+from dibs.brokers.sql.ledger.watchers import FORGOTTEN
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, DECLARED_TAGS, read_all
 from dibs.brokers.tables import journal, queries
@@ -22,7 +23,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger.reports import TableLedger
 from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import RUNNING
-from dibs.ledger.job_info import Depth, Ending, JobInfo, JobSelection, Page
+from dibs.ledger.job_info import Depth, Ending, JobInfo, JobSelection, Page, Status
 from dibs.ledger.journal_pages import JournalPage, PageRequest
 from dibs.ledger.privacy import conceal_worker
 from dibs.ledger.snapshot import WorkerInfo
@@ -59,28 +60,17 @@ class SqlLedger(TableLedger):
         """Do nothing: every read is current."""
 
     @repeatable
+    def status(self, id: str) -> Status | None:  # noqa: A002 -- the word of the API
+        found = glances.read(self._engine, self._app_scope, id, with_ending=False)
+        return None if found is None else found.status
+
+    @repeatable
     def job(self, id: str, *, depth: Depth = "details") -> JobInfo | None:  # noqa: A002 -- the word of the API
-        with self._engine.snapshot() as connection:
-            read = partial(queries.job, connection, prefix=self._prefix, now=self._engine.now(), depth=depth)
-            found = read(id) or read(merges.resolve(connection, [id])[id])
-            if found is None:
-                return None
-            if "." in found.queue and self._prefix + found.queue in self._app_scope.foreign_queues(connection):
-                return None
-            if found.status == "pending":
-                found = _with_cancel(connection, found, self._engine.now())
-            return _completed(connection, [found])[0]
+        return self._at_depth([id], depth, partial(self._job, id))
 
     @repeatable
     def find(self, ids: Collection[str], *, depth: Depth = "details") -> dict[str, JobInfo]:
-        with self._engine.snapshot() as connection:
-            jobs = self._resolve(connection, ids)
-            infos = queries.find(
-                connection, set(jobs.values()), prefix=self._prefix, now=self._engine.now(), depth=depth
-            )
-            infos = _completed(connection, infos)
-        found = {info.id: info for info in infos}
-        return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
+        return self._at_depth(ids, depth, partial(self._find, ids))
 
     @repeatable
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:
@@ -128,16 +118,12 @@ class SqlLedger(TableLedger):
 
         A missing job that this process has enqueued must have ended.
         """
-        if not is_ours and self._is_foreign(id):
-            unknown: Future[Ending | None] = Future()
-            unknown.set_result(None)
-            return unknown
-        future = self._engine.watch(id, prefix=self._prefix, is_ours=is_ours)
-        if not future.done() or future.exception() or future.result() not in (None, Ending(status="forgotten")):
-            return future
-        with self._engine.snapshot() as connection:
-            job_id = merges.resolve(connection, [id])[id]
-        return future if job_id == id else self._engine.watch(job_id, prefix=self._prefix, is_ours=is_ours)
+        found = glances.read(self._engine, self._app_scope, id, with_ending=True, is_ours=is_ours)
+        if found is not None and found.ending is None:
+            return self._engine.watch(found.id, prefix=self._prefix)
+        future: Future[Ending | None] = Future()
+        future.set_result(found.ending if found is not None else FORGOTTEN if is_ours else None)
+        return future
 
     @repeatable
     def workers(self) -> list[WorkerInfo]:
@@ -167,10 +153,7 @@ class SqlLedger(TableLedger):
 
     @repeatable
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
-        with self._engine.snapshot() as connection:
-            jobs = self._resolve(connection, ids)
-            found = queries.endings(connection, set(jobs.values()), prefix=self._prefix)
-        return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
+        return {job_id: ending for job_id in ids if (ending := self._ending(job_id)) is not None}
 
     @repeatable
     def journal_pages(self, requests: Collection[PageRequest]) -> dict[PageRequest, JournalPage]:
@@ -204,9 +187,41 @@ class SqlLedger(TableLedger):
         """Return the id of the job that does each call's work, unless that job is another app's."""
         return self._app_scope.own_jobs(connection, merges.resolve(connection, ids))
 
-    def _is_foreign(self, job_id: str) -> bool:
+    def _at_depth[T](self, ids: Collection[str], depth: Depth, read: Callable[[Connection, Depth], T]) -> T:
+        """Read these jobs. If a large result is wanted, read them again where that holds up no other call."""
         with self._engine.snapshot() as connection:
-            return not self._resolve(connection, [job_id])
+            if depth != "whole":
+                return read(connection, depth)
+            large = connection.execute(glances.ANY_LARGE, (json.dumps(list(ids)),))  # it shares the next round trip
+            found = read(connection, "details")
+            if not large.fetchall():
+                return found
+        with self._engine.long_snapshot() as connection:
+            return read(connection, depth)
+
+    def _job(self, job_id: str, connection: Connection, depth: Depth) -> JobInfo | None:
+        read = partial(queries.job, connection, prefix=self._prefix, now=self._engine.now(), depth=depth)
+        found = read(job_id) or read(merges.resolve(connection, [job_id])[job_id])
+        if found is None:
+            return None
+        if "." in found.queue and self._prefix + found.queue in self._app_scope.foreign_queues(connection):
+            return None
+        if found.status == "pending":
+            found = _with_cancel(connection, found, self._engine.now())
+        return _completed(connection, [found])[0]
+
+    def _find(self, ids: Collection[str], connection: Connection, depth: Depth) -> dict[str, JobInfo]:
+        jobs = self._resolve(connection, ids)
+        infos = queries.find(connection, set(jobs.values()), prefix=self._prefix, now=self._engine.now(), depth=depth)
+        found = {info.id: info for info in _completed(connection, infos)}
+        return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
+
+    def _ending(self, job_id: str) -> Ending | None:
+        found = glances.read(self._engine, self._app_scope, job_id, with_ending=True)
+        if found is None or found.ending is None or not found.ending.is_cut:
+            return None if found is None else found.ending
+        with self._engine.long_snapshot() as connection:
+            return queries.endings(connection, [found.id], prefix=self._prefix).get(found.id)
 
 
 def _with_cancel(connection: Connection, job: JobInfo, now: int) -> JobInfo:
