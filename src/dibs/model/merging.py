@@ -218,6 +218,13 @@ class Merges(dict[str, str]):
         self[call.id] = job_id
         self.dropped += find_dropped(call, kept)
 
+    def among(self, ids: Iterable[str]) -> Merges:
+        """Return the merges of these calls. `dropped` stays whole, because its warnings name no call."""
+        own = Merges()
+        own.update((call, self[call]) for call in ids if call in self)
+        own.dropped = self.dropped
+        return own
+
 
 class HeaderWarnings:
     """Logs one warning per task and header. It never sees the values, which may be secret."""

@@ -94,7 +94,7 @@ def test_a_send_takes_one_round_trip(broker, proxy):
 
 def test_threads_share_a_round_trip_and_a_taken_id_refuses_only_its_own_call(postgres_world, broker, proxy):
     before = proxy.round_trips
-    line = broker._engine._producer._wait_queue.get()
+    line = broker._engine._producer._plain.get()
 
     with ThreadPoolExecutor(4) as pool, broker._engine.session():
         sends = [pool.submit(broker.send, [job("mail", id=name)]) for name in ("a", "first", "b", "c")]

@@ -1,5 +1,8 @@
 """Stores new jobs. Concurrent sends share a round trip and a commit, and a lost connection costs no job.
 
+Those with keys take turns of their own, and share the round trips of one transaction. If the server refuses a job
+there, each send tries alone.
+
 If the answer to a commit is lost, the same ids are sent again. The server then either stores or refuses them.
 
 A send waits only briefly for a lock on the shared connection. It then tries without the other sends, and then waits
@@ -13,16 +16,19 @@ import json
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from typing import cast
 
 from dibs.brokers.postgres import enqueueing, errors, fast_path, timeouts
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.libpq.connection import PostgresConnection, PostgresCursor
+from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
-from dibs.errors import BrokerBusy, BrokerError, HandoverUncertain, JobExists
+from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, HandoverUncertain, JobExists
+from dibs.model.merging import Merges
 from dibs.model.names import REMEMBERED_QUEUES
 from dibs.process.deadlines import remaining
 from dibs.process.interruptions import ensuring
@@ -38,6 +44,10 @@ _PAUSE, _LONGEST_PAUSE = 0.1, 1.0
 _POLL_EVERY = 0.1
 #: A flow with more would keep the shared connection from the other threads for too long.
 _MANY_MEMBERS = 15_000
+#: A send with keys shares a transaction only below this size.
+_SHARED_BYTES = 1024 * 1024
+#: The answer for a send whose shared transaction was refused.
+_TRY_ALONE = "alone"
 #: Seconds that a send waits for a lock on the shared connection: at first, when the holder may only be committing
 #: slowly, and after such a wait has failed.
 _LOCK_TIMEOUT, _REPEATED_LOCK_TIMEOUT = 1.0, 0.05
@@ -61,7 +71,7 @@ class _Call:
     def __init__(self, jobs: NewJobs, lock_timeout: float) -> None:
         self.jobs = jobs
         self.lock_timeout = lock_timeout
-        self.answer: str | Exception | None = None
+        self.answer: str | Merges | Exception | None = None
         #: What was added to the jobs' times.
         self.skew = 0
         self._signal = threading.Lock()
@@ -85,8 +95,6 @@ class _WaitQueue:
     def __init__(self) -> None:
         self.waiting: deque[_Call] = deque()
         self.turn = threading.RLock()
-        #: Held by the thread that has the separate connection.
-        self.separate_turn = threading.RLock()
 
     def wait(self, call: _Call, deadline: float) -> None:
         """Return when this thread has the turn, when the call has its answer, or at the deadline."""
@@ -105,6 +113,14 @@ class _WaitQueue:
             for other in self.waiting.copy():
                 other.wake()
 
+    def take(self) -> Iterator[_Call]:
+        """Remove and yield the waiting calls."""
+        while self.waiting:
+            try:
+                yield self.waiting.popleft()
+            except IndexError:  # the last one has just left
+                return
+
     def withdraw(self, call: _Call) -> bool:
         """Remove a call. Return False if a thread has taken it."""
         try:
@@ -121,7 +137,9 @@ class Producer:
         self._database = database
         self._shared = shared
         self._commit_timeout = timeouts.to_setting(database.timeout)
-        self._wait_queue = PerProcess(_WaitQueue)
+        self._plain, self._keyed = PerProcess(_WaitQueue), PerProcess(_WaitQueue)
+        #: Held by the thread that has the separate connection.
+        self._separate_turn = PerProcess(threading.RLock)
         #: The queues that exist, by the schema's id. Queues are never deleted.
         self._queues: dict[str, set[str]] = {}
 
@@ -133,8 +151,11 @@ class Producer:
         ways: list[Callable[[_Call, float], None]] = [self._store_alone, self._store_separately]
         if len(jobs.members) > _MANY_MEMBERS:
             ways = [self._store_separately]
-        elif enqueueing.is_one_statement(jobs) and not is_held(self._wait_queue.get().turn):  # as in a signal handler
-            ways.insert(0, self._store_together)
+        elif enqueueing.is_one_statement(jobs):
+            if not is_held(self._plain.get().turn):  # as in a signal handler
+                ways.insert(0, self._store_plain)
+        elif jobs.size < _SHARED_BYTES and not (jobs.members or self._is_interrupting()):
+            ways.insert(0, self._store_keyed)
         way = 0
         while True:
             call = _Call(jobs, _REPEATED_LOCK_TIMEOUT if way else min(left, _LOCK_TIMEOUT))
@@ -156,14 +177,31 @@ class Producer:
             time.sleep(pause)
             pause = min(max(_PAUSE, 2 * pause), _LONGEST_PAUSE) if way else _PAUSE
 
-    def _store_together(self, call: _Call, timeout: float) -> None:
-        deadline, senders = time.monotonic() + timeout, self._wait_queue.get()
+    def _is_interrupting(self) -> bool:
+        return is_held(self._keyed.get().turn) or self._shared.is_lent_here()
+
+    def _store_plain(self, call: _Call, timeout: float) -> None:
+        answer = self._share(call, time.monotonic() + timeout, self._plain.get(), self._send_plain)
+        enqueueing.check(cast("str", answer), call.jobs, self._database.location)
+
+    def _store_keyed(self, call: _Call, timeout: float) -> None:
+        deadline = time.monotonic() + timeout
+        answer = self._share(call, deadline, self._keyed.get(), self._send_keyed)
+        if isinstance(answer, Merges):
+            call.jobs.merged = answer
+        else:
+            self._store_alone(call, max(0, deadline - time.monotonic()))
+
+    def _share(
+        self, call: _Call, deadline: float, senders: _WaitQueue, send: Callable[[PostgresSession, _WaitQueue], None]
+    ) -> str | Merges:
+        """Return the call's answer. The thread that has the turn calls `send`, which answers all waiting calls."""
         try:
             try:
                 senders.wait(call, deadline)
                 if call.answer is None:
                     with self._shared.lend(max(0, deadline - time.monotonic())) as session:
-                        self._send_all(session.connection, senders.waiting)
+                        send(session, senders)
             except BrokerError:
                 if senders.withdraw(call):  # otherwise another thread has taken it, and that thread's answer counts
                     raise
@@ -176,21 +214,17 @@ class Producer:
             raise errors.lost(self._database.location, "the server has not answered in time", is_uncertain=True)
         if isinstance(call.answer, Exception):
             raise call.answer
-        enqueueing.check(call.answer, call.jobs, self._database.location)
+        return call.answer
 
-    def _send_all(self, connection: PostgresConnection, waiting: deque[_Call]) -> None:
-        """Give each waiting call its answer. A taken id refuses only its own call."""
-        sent = []
+    def _send_plain(self, session: PostgresSession, senders: _WaitQueue) -> None:
+        """Send one statement for each call. A taken id refuses only its own call."""
+        connection, sent = session.connection, []
         connection.repeats_commits = True
         known = self._queues.setdefault(connection.installation, set())
         if len(known) > REMEMBERED_QUEUES:
             known.clear()
         try:
-            while waiting:
-                try:
-                    call = waiting.popleft()
-                except IndexError:  # the last one has just left
-                    break
+            for call in senders.take():
                 try:
                     sent.append((call, self._queue(connection, call, call.jobs.queues - known)))
                 except Exception as error:  # noqa: BLE001 -- the call's own thread raises it
@@ -225,26 +259,59 @@ class Producer:
             statement, (*arguments, self._commit_timeout, timeouts.to_setting(call.lock_timeout))
         )
 
+    def _send_keyed(self, session: PostgresSession, senders: _WaitQueue) -> None:
+        """Store all calls in one transaction, which locks their keys at once and in order."""
+        if not (calls := list(senders.take())):
+            return
+        changing = Transaction(session.connection, session.jobs)
+        try:
+            with session.write():
+                self._begin(session, changing, calls, is_separate=False)
+                merged = changing.enqueue_together([call.jobs for call in calls])
+        except BrokerError as error:
+            if len(calls) > 1:
+                is_passing = isinstance(error, BrokerBusy | BrokerUnavailable)
+                for call in calls:
+                    call.answer = copy.copy(error) if is_passing else _TRY_ALONE
+            elif isinstance(error, session.jobs.faults):
+                calls[0].answer = changing.explain(error, calls[0].jobs, self._database.location)
+            else:
+                calls[0].answer = error
+        else:
+            for call, own in zip(calls, merged, strict=True):
+                call.answer = own
+            session.notify(changing.changes)
+        finally:
+            for call in calls:
+                call.wake()
+
     def _store_alone(self, call: _Call, timeout: float, *, is_separate: bool = False) -> None:
-        jobs = call.jobs
         with self._shared.lend(timeout, is_separate=is_separate) as session:
-            call.skew = self._database.clock.skew
-            session.connection.repeats_commits = _is_repeatable(jobs)
             try:
                 with transaction(session, is_enqueue=True) as changing:
-                    if not is_separate:
-                        timeouts.limit_waits(session.connection, call.lock_timeout)
-                    session.connection.timeout += timeouts.extend(session.connection, len(jobs.messages))
-                    if jobs.size > _COMPRESSED_BYTES:
-                        session.connection.execute(_PREFER_LZ4)
-                    changing.add_queues(jobs.queues)
-                    changing.enqueue([jobs])
+                    self._begin(session, changing, [call], is_separate=is_separate)
+                    changing.enqueue([call.jobs])
             except session.jobs.faults as fault:
-                refusal = Transaction(session.connection, session.jobs).explain(fault, jobs, self._database.location)
-                raise refusal from fault
+                explain = Transaction(session.connection, session.jobs).explain
+                raise explain(fault, call.jobs, self._database.location) from fault
+
+    def _begin(
+        self, session: PostgresSession, changing: Transaction, calls: list[_Call], *, is_separate: bool
+    ) -> None:
+        """Queue the first statements of a transaction that stores these calls."""
+        connection, sends = session.connection, [call.jobs for call in calls]
+        for call in calls:
+            call.skew = self._database.clock.skew
+        connection.repeats_commits = all(map(_is_repeatable, sends))
+        if not is_separate:
+            timeouts.limit_waits(connection, min(call.lock_timeout for call in calls))
+        connection.timeout += timeouts.extend(connection, sum(len(jobs.messages) for jobs in sends))
+        if any(jobs.size > _COMPRESSED_BYTES for jobs in sends):
+            connection.execute(_PREFER_LZ4)
+        changing.add_queues({queue for jobs in sends for queue in jobs.queues})
 
     def _store_separately(self, call: _Call, timeout: float) -> None:
-        separate_turn = self._wait_queue.get().separate_turn
+        separate_turn = self._separate_turn.get()
         with ensuring(partial(release_if_held, separate_turn)):
             self._store_alone(call, timeout, is_separate=separate_turn.acquire(blocking=False))
 
