@@ -87,7 +87,7 @@ class Clerk:
 @pytest.fixture(name="new_clerk")
 def new_clerk_fixture(postgres_world, monkeypatch):
     monkeypatch.setattr(database, "_FROZEN", HOUR)
-    monkeypatch.setattr(job_table, "_BOOKMARKS_LAST", HOUR)
+    monkeypatch.setattr(job_table, "BOOKMARKS_LAST", HOUR)
     clerks = []
 
     def new_clerk():

@@ -5,11 +5,13 @@ from collections import Counter
 
 import pytest
 
+from dibs import Dibs
 from dibs.brokers.postgres import wakeups
 from dibs.brokers.postgres.consumer import depths, fast_path, lease, recovery
 from dibs.brokers.postgres.consumer import thread as consumer_thread
 from dibs.brokers.sql.consumer import pruner
 from dibs.brokers.sql.ledger import recorder
+from dibs.schedules.registrations import Registration
 from tests.support.waiting import job, receive, until
 
 HOUR = 3600.0
@@ -77,3 +79,15 @@ def advisory_locks(world):
 
 def make_steady(world):
     world.sql("UPDATE dibs.dibs_sessions SET steady = steady - interval '2 hours'")
+
+
+def idle_worker(world, queues=("a",), *, port=None):
+    """Return a consumer with a free slot that runs schedules and reconciles, as a worker's does."""
+    consumer = world.open(world.url_for(port=port)).consume(list(queues), limit=1)
+    catalog = Dibs("memory://").schedules._pack_catalog()
+    registration = Registration(started=1, queues=tuple(queues), catalog=catalog)
+    consumer.run_in_background()
+    consumer.schedule(registration)
+    consumer.reconcile(registration)
+    assert consumer.receive(1) == []
+    return consumer

@@ -83,7 +83,7 @@ def test_a_job_that_reappears_unannounced_is_found_when_the_bookmark_expires(pos
     postgres_world.sql("UPDATE dibs.dibs_states SET state = 0, receipt = NULL")  # as a crash undoes a claim
     assert worker.claim() == []
 
-    worker.jobs._expiry -= job_table._BOOKMARKS_LAST
+    worker.jobs._expiry -= job_table.BOOKMARKS_LAST
 
     assert ids(worker.claim()) == ids(sent)
 

@@ -137,7 +137,7 @@ def test_a_worker_continues_on_the_next_host(postgres_world, both, first, monkey
 
 
 def test_a_worker_keeps_its_connection_for_as_long_as_its_lease(postgres_world):
-    connection, _ = lease.connect(open_database(postgres_world.url), None, lock_timeout=1)
+    connection, _ = lease.connect(open_database(postgres_world.url), None, lock_timeout=1, frequent=())
     with closing(connection):
         assert connection.silence == lease.LEASE
 

@@ -32,7 +32,7 @@ _FILES = (
     *("meta.sql", "jobs.sql", "tables.sql", "workers.sql", "gate.sql", "rates.sql", "turns.sql", "order.sql"),
     *("flows.sql", "errors.sql", "transitions.sql", "enqueueing.sql", "reconciling.sql", "pictures.sql"),
     *("batches.sql", "public.sql", "sql_calls.sql", "requeueing.sql", "crowding.sql", "sql_enqueue.sql"),
-    *("journal.sql", "large_jobs.sql"),
+    *("journal.sql", "large_jobs.sql", "idling.sql"),
 )
 _STATEMENT = re.compile(r"(?s)(?:\s|--[^\n]*)*+((?:--[^\n]*|\$\$.*?\$\$|'[^']*'|[^;])++);")
 _CREATED = re.compile(r"CREATE (?:\w+ )+?(dibs_\w+)|ALTER TABLE (dibs_\w+)\s+ADD COLUMN (\w+)")

@@ -24,6 +24,8 @@ WORK, CANCEL, JOINED = "q", "c", "w"
 #: Seconds between two polls: at first, while there was work within `_LONG_IDLE` seconds, and after that.
 _SHORTEST, _USUAL, _LONGEST = 0.002, 0.2, 1.0
 _LONG_IDLE = 60.0
+#: Seconds without work after which a worker that gets notifications may doze. Any other waits for `_LONG_IDLE`.
+_DOZES_AFTER = 2.0
 #: The first pause of a worker that gets notifications. One is left out only if another began within this period.
 _SHORTEST_NOTIFIED = 0.01
 #: A worker rests after so many wake-ups in vain, until it gets a job. The end of its own job can cause the first.
@@ -77,6 +79,11 @@ class Polling:
         """Whether the quick polls after a job are about to begin. If jobs come fast, the next one postpones them."""
         is_near = self.due <= time.monotonic() + self._shortest
         return is_near and self._is_sparse and self._is_notified and not self._is_called
+
+    @property
+    def may_doze(self) -> bool:
+        """Whether the last work or news is so long ago that rare polls are enough. See `consumer/doze.py`."""
+        return time.monotonic() - self._active > (_DOZES_AFTER if self._is_notified else _LONG_IDLE)
 
     def postpone(self, moment: float) -> float:
         """Return the monotonic time at which to answer an event that wakes all workers at this one."""

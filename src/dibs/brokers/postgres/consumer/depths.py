@@ -53,6 +53,11 @@ class PostgresDepths:
         """Ask for a count. It also covers the queues in which no job ends, because jobs pile up there."""
         self._wanted.update(minutes)
 
+    @property
+    def is_counting(self) -> bool:
+        """Whether `step` has more to do."""
+        return self._counting is not None or bool(self._wanted)
+
     def step(self) -> None:
         """Count one slice, if any is due."""
         if self._counting is None and self._wanted:

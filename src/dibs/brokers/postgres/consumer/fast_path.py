@@ -17,6 +17,7 @@ from contextlib import AbstractContextManager, contextmanager
 
 from dibs.brokers.batches import join
 from dibs.brokers.postgres import timeouts, wakeups
+from dibs.brokers.postgres.consumer.quiet_queues import QuietQueues
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
 from dibs.brokers.postgres.libpq.connection import PostgresConnection, ReadBlock
 from dibs.brokers.postgres.tables.job_table import PostgresJobTable
@@ -34,7 +35,7 @@ from dibs.outcome import FannedOut
 #: Seconds for which claims go on without a poll of all queues. A unique or limited job, or one that no notification
 #: announced, can wait that long behind a stream of plain jobs.
 _POLL_LASTS = 0.1
-#: A poll of more queues would delay the outcomes with which it travels.
+#: A poll of more queues would delay the outcomes with which it travels. It searches only those that are not quiet.
 _FEW_QUEUES = 4
 # A recovery locks the worker's row and then all flows, so a settle must not lock its flows first.
 _KEEP_WORKER = "SELECT FROM dibs_workers WHERE id = ? FOR KEY SHARE"
@@ -62,6 +63,9 @@ class PipeliningClaimer(Claimer):
         self.is_cut = False
         #: The last poll has found no job, and no open transaction that could add one without a notification.
         self.is_quiet = False
+        #: The last poll has found nothing that is ready, parked or paused.
+        self.is_empty = False
+        self.quiet_queues = QuietQueues(self._connection, session.id, self.queues)
 
     @property
     def may_skip_poll(self) -> bool:
@@ -145,7 +149,11 @@ class PipeliningClaimer(Claimer):
                 self.parked.admit(changing)
 
     def _poll(self, heads: list[QueueHead] | None = None) -> tuple[list[str], list[str]]:
+        if heads is None:
+            with self._session.read():
+                heads = self._peek()
         ready, due = super()._poll(heads)
+        self.is_empty = not ready and self.state.may_exchange and len(heads) == len(self.queues)
         self.is_quiet = self._jobs.was_alone and not ready and self.state.may_exchange  # so no job is parked
         self._promising = [queue for queue in self._promising if queue in ready]
         self.expect(ready)
@@ -153,9 +161,14 @@ class PipeliningClaimer(Claimer):
         return ready, due
 
     def _peek(self) -> list[QueueHead]:
+        if len(self.queues) <= _FEW_QUEUES:
+            return self._search(self.queues)
+        return self.quiet_queues.poll(self._search, self._jobs.now)
+
+    def _search(self, queues: list[str]) -> list[QueueHead]:
         """The queues that had parked jobs need a snapshot in any case, so it shares the round trip."""
-        found = self._jobs.send_peek(self._connection, self.queues)
-        if gated := list(filter(self._jobs.own_gate.snapshots.had_parked, self.queues)):
+        found = self._jobs.send_peek(self._connection, queues)
+        if gated := list(filter(self._jobs.own_gate.snapshots.had_parked, queues)):
             self.parked.look(gated, self._jobs.now())
         return self._jobs.read_heads(found)
 
@@ -202,6 +215,20 @@ class PipeliningConsumer(SqlConsumer):
     def is_in_fleet(self) -> bool:
         """Whether each of its queues has more than a few workers."""
         return self.fewest_workers > wakeups.FEW_WORKERS
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it has no job, no reason to poll, and no chore that is under way."""
+        if self.held or not self.claimer.is_empty or self.claimer.may_skip_poll or self._state.is_unsure:
+            return False
+        has_chores = self._pruner.timeout() < math.inf or self._recorder.has_unwritten or self._session.is_counting
+        return not has_chores and (self._reconciler is None or self._reconciler.is_caught_up)
+
+    def plan_chores(self, moment: float) -> None:
+        """Set the monotonic time of the routine checks of a consumer that `is_idle`."""
+        self._pruner.plan(moment)
+        if self._reconciler is not None:
+            self._reconciler.plan(moment)
 
     def collect_if_cleared(self) -> Sequence[Delivery]:
         """Do as `collect_claims` for answered claims, if `without_paused` and `inspect` would do nothing."""

@@ -57,7 +57,7 @@ class Identity:
 
 
 def connect(
-    database: Database, earlier: Identity | None, *, lock_timeout: float
+    database: Database, earlier: Identity | None, *, lock_timeout: float, frequent: Sequence[str]
 ) -> tuple[PostgresConnection, int | None]:
     """Open a worker's connection, and choose its lock. The first round trip takes the earlier lock again.
 
@@ -70,7 +70,9 @@ def connect(
         attempts.append(connection.execute(_RELOCK, (lock,)))
 
     # While the lease lasts, a cut may end. A new connection could come too late, and would lack the lock.
-    connection = database.connect(lock_timeout=lock_timeout, silence=LEASE, first=None if lock is None else relock)
+    connection = database.connect(
+        lock_timeout=lock_timeout, silence=LEASE, frequent=frequent, first=None if lock is None else relock
+    )
     if connection.is_pooled:
         return connection, None
     return connection, lock if attempts and attempts[0].fetchone()[0] else secrets.randbits(63)

@@ -30,7 +30,7 @@ _LOG = logging.getLogger("dibs.postgres")
 
 _CHECK_EVERY = lease.CHECK_EVERY
 #: How many reliable workers watch each one.
-_WATCHERS = 2
+WATCHERS = 2
 _RECOVERED = "A worker died; its jobs were requeued. worker=%d host=%s pid=%d jobs=%d"
 _PARTLY_RECOVERED = (
     'A worker is gone; its jobs were requeued, but those with on_lost="stop" wait until their runs must have ended. '
@@ -84,8 +84,13 @@ class Recovery:
         #: The monotonic time from which each suspect counts as dead.
         self._suspects: dict[_Suspect, float] = {}
         #: None checks all workers.
-        self._watchers: int | None = _WATCHERS
+        self._watchers: int | None = WATCHERS
         own.on_heartbeat = self._follow_peers
+
+    @property
+    def has_suspects(self) -> bool:
+        """Whether a worker seemed dead at the last check."""
+        return bool(self._suspects)
 
     def check(self) -> bool:
         """Recover the workers that have seemed dead for their whole grace. True: it has recovered one."""
@@ -109,7 +114,7 @@ class Recovery:
             is_over = time.monotonic() >= last
             self._lease.renew(time.monotonic())
             self.check()
-        self._watchers = _WATCHERS
+        self._watchers = WATCHERS
 
     def expect_peer(self) -> None:
         """Check for dead workers from now on, without waiting for a heartbeat to find another worker."""

@@ -19,6 +19,7 @@ from dibs.brokers.batches import ungrouped
 from dibs.brokers.faults import Rejected
 from dibs.brokers.postgres import vanished
 from dibs.brokers.postgres.consumer import lease, task_rows
+from dibs.brokers.postgres.consumer.doze import NOTICE, Doze
 from dibs.brokers.postgres.consumer.fast_path import PipeliningConsumer
 from dibs.brokers.postgres.consumer.mailbox import Mailbox, Requests
 from dibs.brokers.postgres.consumer.worker_session import PostgresWorkerSession
@@ -89,6 +90,7 @@ class ConsumerThread:
         self._waker = mailbox.for_thread.fileno()
         self._events = poll_for(self._waker, self._session)
         self._consumer = PipeliningConsumer(self._session, queues, prefix=prefix)
+        self._doze = Doze(self._session)
         self.faults = self._consumer.faults
         self._limits: Mapping[str, Declared] | None = None
         self._status: WorkerInfo | None = None
@@ -378,16 +380,57 @@ class ConsumerThread:
         if self._session.lease.end != self._mailbox.lease_end:
             self._mailbox.renew(self._session.lease.end)
         if time.monotonic() >= self._next_clock_reading:
-            self._database.read_clock(self._session.connection)
-            self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
-            self._may_search = self._may_search and vanished.end_stuck(self._session.connection, self._session.id)
+            self._read_clock()
         if time.monotonic() >= self._next_comparison:
             self._session.requeue_orphans(self._consumer.held)
             self._next_comparison = math.inf
 
+    def _read_clock(self) -> None:
+        self._database.read_clock(self._session.connection)
+        self._next_clock_reading = time.monotonic() + _CLOCK_EVERY
+        self._may_search = self._may_search and vanished.end_stuck(self._session.connection, self._session.id)
+
     def _wait(self, *, polls: bool) -> None:
+        while self._polling.may_doze and self._is_idle:
+            if self._take_pulse() if time.monotonic() >= self._doze.next_pulse else self._wait_for_pulse():
+                return
+        if self._doze.has_begun:
+            self._doze.end()
         while self._wait_once(polls=polls):
             pass
+
+    @property
+    def _is_idle(self) -> bool:
+        """Whether a pulse can stand in for all checks. The usual waits meet a timer on time, so none may be near."""
+        mailbox, consumer, scheduler = self._mailbox, self._consumer, self._scheduler
+        if not (mailbox.is_in_background and consumer.is_idle and mailbox.room) or self._database.clock.is_stale:
+            return False
+        if scheduler is not None and not (
+            scheduler.is_caught_up and scheduler.next_tick / 1000 > time.time() + NOTICE
+        ):
+            return False
+        has_suspects = self._session.recovery.has_suspects
+        return consumer.until_due() > NOTICE and self._next_comparison == math.inf and not has_suspects
+
+    def _take_pulse(self) -> bool:
+        """Return whether a turn must follow. The checks that find nothing wait, so that a new job goes first."""
+        found = self._doze.take_pulse(None if self._scheduler is None else self._prefix)
+        self._polling.due = 0.0 if found.poll else self._doze.next_pulse
+        self._mailbox.next_schedule_poll = chores = 0.0 if found.chores else self._doze.next_pulse
+        self._consumer.plan_chores(chores)
+        if found.chores:
+            self._session.recovery.next_check = 0.0
+        self._mailbox.renew(self._session.lease.end)
+        if time.monotonic() >= self._next_clock_reading:
+            self._read_clock()
+        self._read_news()
+        return any(found)
+
+    def _wait_for_pulse(self) -> bool:
+        """Return whether the caller has asked for a turn."""
+        self._mailbox.announce()
+        events = self._events.poll(max(0.0, self._doze.next_pulse - time.monotonic()) * 1000)
+        return self._read_events(events)
 
     def _wait_once(self, *, polls: bool) -> bool:
         """Return True if only notifications came, and they need no turn yet."""
@@ -401,17 +444,23 @@ class ConsumerThread:
             timeout = min(timeout, mailbox.reconciler.timeout())
         mailbox.announce()
         events = self._events.poll(max(0.0, timeout) * 1000)
-        is_only_news = bool(events) and timeout > 0
+        is_only_news = not self._read_events(events) and bool(events) and timeout > 0
+        return is_only_news and time.monotonic() < self._polling.due
+
+    def _read_events(self, events: Sequence[tuple[int, int]]) -> bool:
+        """Return whether the caller has woken the thread."""
+        is_woken = False
         for descriptor, _ in events:
             if descriptor == self._waker:
-                mailbox.for_thread.clear()
-                is_only_news = False
+                self._mailbox.for_thread.clear()
+                is_woken = True
             else:
                 self._read_news(is_readable=True)
-        return is_only_news and time.monotonic() < self._polling.due
+        return is_woken
 
     def _read_news(self, *, is_readable: bool = False) -> None:
         if queues := self._session.read_news(is_readable=is_readable):
+            self._consumer.claimer.quiet_queues.stir(queues)
             self._polling.call(yields=self._consumer.is_in_fleet and bool(self._consumer.held))
             if time.monotonic() >= self._polling.due:  # otherwise that poll finds them
                 self._consumer.claimer.expect(queues)
@@ -433,7 +482,7 @@ class ConsumerThread:
         self._in_doubt = set()
         consumer = PipeliningConsumer(session, self._queues, prefix=self._prefix)
         consumer.succeed(self._consumer, held)
-        self._consumer = consumer
+        self._consumer, self._doze = consumer, Doze(session)
         self._limits = self._status = self._scheduler = None
         # The last connection may still deliver a claim to the server.
         self._next_comparison = time.monotonic() + lease.LEASE

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 
 from dibs.brokers.postgres import session, timeouts, wakeups
-from dibs.brokers.postgres.consumer import lease, recovery, restoring
+from dibs.brokers.postgres.consumer import lease, quiet_queues, recovery, restoring
 from dibs.brokers.postgres.consumer.depths import PostgresDepths
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.session import PostgresSession
@@ -34,11 +34,12 @@ _SURVEY_EVERY, _SURVEYED = 0.2, 16
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = f"SELECT seq, receipt FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
+PULSE = "SELECT dibs_pulse_1(?, ?, ?, ?, ?, ?, ?, ?) AS pulse"
 #: These are prepared. Their plan may date from empty tables, so a test checks that it suits full ones too.
 _FREQUENT = (
     *(*job_table.FREQUENT, *gate_table.FREQUENT, *gate_snapshot.FREQUENT),
     *(lease.HEARTBEAT, recovery.SUSPECTS, wakeups.WAKE, wakeups.WAKE_WAITERS),
-    *(pruner.LEFTOVERS, scheduler.PEEK, catalogs.VERSION),
+    *(pruner.LEFTOVERS, scheduler.PEEK, catalogs.VERSION, quiet_queues.WATCH, PULSE),
 )
 
 
@@ -51,12 +52,11 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
     """
 
     def __init__(self, database: Database, queues: Sequence[str], earlier: lease.Identity | None) -> None:
-        connection, lock = lease.connect(database, earlier, lock_timeout=_LOCK_TIMEOUT)
+        connection, lock = lease.connect(database, earlier, lock_timeout=_LOCK_TIMEOUT, frequent=_FREQUENT)
         # Giving up on a slow server frees the worker's lock, which is pointless while the lease lasts.
         connection.timeout = max(connection.timeout, lease.LEASE)
         try:
             super().__init__(database, connection)
-            connection.prepare(_FREQUENT)
             self.lease = lease.Lease(database, self, queues, earlier, lock)
             self.recovery = recovery.Recovery(self, self.lease, has_reconnected=earlier is not None)
             if earlier is None:
@@ -159,6 +159,11 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
     def count_depths(self, minutes: Collection[Begun]) -> None:
         """Leave the count to `repair`, so that a fault in it cannot fail a settle."""
         self._depths.add(minutes)
+
+    @property
+    def is_counting(self) -> bool:
+        """Whether `repair` has more to do."""
+        return self._depths.is_counting
 
     def repair(self, held: Collection[Receipt]) -> None:  # noqa: ARG002
         """Go on counting the waiting jobs."""

@@ -46,7 +46,7 @@ from dibs.model.message import Delivery, Message
 
 #: Seconds after which scans start from the beginning once more. They then find what a bookmark cannot: claims that a
 #: crash of the server undid unnoticed, behind a pooler, and jobs that were settled after their `keep` had passed.
-_BOOKMARKS_LAST = 60.0
+BOOKMARKS_LAST = 60.0
 #: Pruning looks this many ms back, for jobs that were settled a moment after their end.
 _LATE = 2000
 _EARLIEST = -(2**63)
@@ -280,7 +280,7 @@ class PostgresJobTable(JobTable):
         self._bookmarks: dict[str, str] = {}
         #: For each state, the time before which no finished job is left to prune.
         self._pruned: dict[int, int] = dict.fromkeys((CANCELLED, DONE), _EARLIEST)
-        self._expiry = time.monotonic() + _BOOKMARKS_LAST
+        self._expiry = time.monotonic() + BOOKMARKS_LAST
         self._sent: dict[_Claim, _Sent] = {}
         #: `QueueHead.has_pauses`, as the last claim saw it.
         self.has_pauses = 0
@@ -513,7 +513,7 @@ class PostgresJobTable(JobTable):
 
     def _expire_bookmarks(self) -> None:
         if (now := time.monotonic()) > self._expiry:
-            self._expiry = now + _BOOKMARKS_LAST
+            self._expiry = now + BOOKMARKS_LAST
             self._bookmarks.clear()
             self._pruned = dict.fromkeys(self._pruned, _EARLIEST)
 

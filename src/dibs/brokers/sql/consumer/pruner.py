@@ -79,6 +79,10 @@ class Pruner:
         else:
             self._canceller = None
 
+    def plan(self, moment: float) -> None:
+        """Set the monotonic time of the next `prune`."""
+        self._next_pruning = moment
+
     def hurry(self) -> None:
         """Make the next `prune` due at once, because a cancel has a backlog."""
         self._next_pruning, self._is_behind = 0.0, True

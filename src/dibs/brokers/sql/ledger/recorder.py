@@ -81,6 +81,11 @@ class Recorder:
             self._next_write = 0.0
             self.maintain()
 
+    @property
+    def has_unwritten(self) -> bool:
+        """Whether `maintain` has anything left to write."""
+        return self._next_write < math.inf
+
     def maintain(self) -> None:
         """Write if it is time. Jobs do not depend on it, so a busy or full database only postpones it."""
         if time.monotonic() >= self._next_write:

@@ -101,6 +101,11 @@ class SqlReconciler:
         """Return the seconds until `take` has work. A routine check waits for the worker's next turn."""
         return math.inf if self.is_caught_up else max(0.0, self._due - time.monotonic())
 
+    def plan(self, moment: float) -> None:
+        """Set the monotonic time of the next routine check."""
+        if self.is_caught_up and not self._is_closed:
+            self._due = moment
+
     def check_standing(self) -> None:
         """Update `standing` after a claim that looks outdated: a new worker may have revised its jobs."""
         with suppress(BrokerError):  # the jobs are claimed, and the next `take` meets the error again
