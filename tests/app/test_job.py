@@ -616,13 +616,13 @@ def test_the_process_that_enqueued_a_job_waits_for_its_late_record(
     job = memory.task(name="work")(lambda: 7).enqueue()
     broker, left = memory.broker, [None, None]
     late = msgspec.structs.replace(broker.capabilities, is_ledger_exact=False)
-    known = type(broker.ledger).job
+    known = type(broker.ledger).status
 
     def find(ledger: Any, id: str, **options: Any) -> Any:  # noqa: A002
         return left.pop() if left else known(ledger, id, **options)
 
     monkeypatch.setattr(type(broker), "capabilities", late)
-    monkeypatch.setattr(type(broker.ledger), "job", find)
+    monkeypatch.setattr(type(broker.ledger), "status", find)
 
     with pytest.raises(UnknownJob):
         memory.job(job.id).status()

@@ -23,8 +23,8 @@ def slow_login(monkeypatch):
     greet = Database._greet
 
     def greet_late(database, connection, *arguments, **options):
-        greet(database, connection, *arguments, **options)
         connection.login_seconds = 600.0
+        return greet(database, connection, *arguments, **options)
 
     monkeypatch.setattr(Database, "_greet", greet_late)
 

@@ -56,7 +56,7 @@ BEGIN
             SELECT (other, (SELECT revision FROM dibs_catalogs WHERE worker = other))::text
             FROM unnest(ring) AS other)::text)),
         to_json(EXISTS (
-            SELECT FROM unnest(ring[:watchers]) AS other
+            SELECT FROM unnest(ring[1 : watchers]) AS other
             WHERE pg_try_advisory_xact_lock_shared(~(dibs_session_1(other)).lock))),
         to_json(coalesce(pg_try_advisory_lock(flag), false))]));
 END $$;
