@@ -16,6 +16,7 @@ from dibs.brokers.rabbitmq.amqp import codec, errors
 from dibs.brokers.rabbitmq.amqp.channel import Channel, Envelope
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, Encoded
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
+from dibs.brokers.rabbitmq.amqp.shared_request import SharedRequest
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import (
     Cancel,
@@ -95,7 +96,9 @@ class CancelRequests:
     def __init__(self, stream: str) -> None:
         self._stream = stream
         self._reader: StreamReader | None = None
-        self._lock = asyncio.Lock()
+        self._catching_up = SharedRequest(self._catch_up)
+        #: The enqueue time of the oldest job of each waiting caller.
+        self._wanted: list[int] = []
         #: The time of the last request by job id. It is complete for the jobs that were enqueued from `_since` on.
         self._asked: dict[str, int] = {}
         self._since = 0
@@ -106,16 +109,23 @@ class CancelRequests:
         `jobs` has the time of each job's enqueue by its id, and must not be empty.
         """
         oldest = min(enqueued or 0 for enqueued in jobs.values())
-        async with self._lock:
-            try:
-                reader = self._reader
-                if reader is None or not reader.is_open or oldest < self._since:
-                    reader = await self._open(connection, oldest)
-                await reader.reach(await reader.end())
-            except exceptions.ChannelClosedByBroker:
-                return {}
-            asked = {job_id: self._asked[job_id] for job_id in jobs if job_id in self._asked}
+        self._wanted.append(oldest)
+        try:
+            known = await self._catching_up.run(connection)
+        finally:
+            self._wanted.remove(oldest)
+        asked = {job_id: known[job_id] for job_id in jobs if job_id in known}
         return {job_id: at for job_id, at in asked.items() if _means(at, job_id, jobs[job_id])}
+
+    async def _catch_up(self, connection: AmqpConnection) -> dict[str, int]:
+        reader, oldest = self._reader, min(self._wanted)
+        try:
+            if reader is None or not reader.is_open or oldest < self._since:
+                reader = await self._open(connection, oldest)
+            await reader.reach(await reader.end())
+        except exceptions.ChannelClosedByBroker:
+            return {}
+        return self._asked
 
     async def _open(self, connection: AmqpConnection, enqueued: int) -> StreamReader:
         if self._reader is not None:

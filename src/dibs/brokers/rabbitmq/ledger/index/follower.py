@@ -23,6 +23,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp import errors
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.link import AmqpLink
+from dibs.brokers.rabbitmq.amqp.shared_request import SharedRequest
 from dibs.brokers.rabbitmq.ledger.control import CancelRequests
 from dibs.brokers.rabbitmq.ledger.index.index import Index, Overtaken, digest_of
 from dibs.brokers.rabbitmq.ledger.index.index_file import VERSION, IndexLock, identity_of, path_of, remove
@@ -99,6 +100,7 @@ class Follower:
         self._damages = 0
         #: When the writing process last made progress, and its position.
         self._step = (0.0, -1)
+        self._beginning = SharedRequest(self._begin)
         self._link = AmqpLink(address, "ledger", on_lost=self._on_lost)
 
     def refresh(self, on_progress: Callable[[int, int], None] | None = None) -> None:
@@ -109,7 +111,7 @@ class Follower:
         while start is None or place < end:
             try:
                 if start is None:
-                    end, start = self._link.run(self._begin, self._timeout, self._doing)
+                    end, start = self._link.run(self._beginning.run, self._timeout, self._doing)
                 reached = self._link.run(partial(self._advance, end), self._timeout, self._doing)
             except BrokerUnavailable:  # a lost connection comes back by itself
                 if time.monotonic() - moved > patience:
