@@ -1,6 +1,7 @@
 """Declares: unavailable queues, the forms that other programs expect, and the delay levels."""
 
 import asyncio
+import re
 from contextlib import closing
 
 import pika
@@ -11,7 +12,7 @@ from dibs.brokers import connect
 from dibs.brokers.contract import Queue
 from dibs.brokers.rabbitmq.amqp import probe
 from dibs.brokers.rabbitmq.queues import topology
-from dibs.errors import BrokerUnavailable, QueueMismatch
+from dibs.errors import AccessRefused, BrokerUnavailable, QueueMismatch
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_rabbitmq import RabbitWorld
 
@@ -43,6 +44,28 @@ def test_exclusive_queues_and_streams_do_not_stop_the_others(world, caplog):
 
     broker.send([job("locked")])
     assert len(receive(broker.consume(["good", "locked"], limit=2), 2)) == 2
+
+
+@pytest.mark.parametrize("name", ["dibs", "dibs.delay.lost", "dibs.delay.due", "dibs.delay.00", "dibs.gate"])
+def test_a_conflicting_exchange_is_named_whichever_command_waits_for_the_answer(world, name):
+    with world.channel() as channel:
+        channel.exchange_declare(world.stored(name), "headers", durable=True)
+
+    with closing(Dibs(world.url, namespace=world.namespace)) as app:
+        work = app.task(name="work", unique="key" if name == "dibs.gate" else False)(lambda key: key)
+
+        with pytest.raises(QueueMismatch, match=re.escape(f"exchange '{world.stored(name)}'")):
+            work.using(delay=1).enqueue(1)
+
+
+@pytest.mark.parametrize("name", ["dibs", "dibs.delay.lost", "dibs.delay.due"])
+def test_a_forbidden_exchange_is_named_whichever_command_waits_for_the_answer(world, rabbit_node, name):
+    with (
+        rabbit_node.user(world.namespace, configure=".*", write=".*", read=f"^(?!{world.stored(name)}$)") as url,
+        closing(connect(url, namespace=world.namespace)) as broker,
+        pytest.raises(AccessRefused, match=re.escape(f"exchange '{world.stored(name)}'")),
+    ):
+        broker.send([job("a", delay=1)])
 
 
 def test_a_silent_queue_is_not_asked_again_until_it_answers(world, monkeypatch):

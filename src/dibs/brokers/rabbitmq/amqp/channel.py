@@ -77,7 +77,10 @@ class Channel:
         self._watchers.append(on_close)
 
     async def call(self, method: Callable[..., Any], **arguments: Any) -> Any:
-        """Call a method of `raw` that takes a callback, and return the server's answer."""
+        """Call a method of `raw` that takes a callback, and return the server's answer.
+
+        This also confirms the methods that were sent just before without a callback, or raises the first one's error.
+        """
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._answers.add(answer)
         try:
@@ -164,6 +167,12 @@ class Channel:
         self.raw.close()
         await closed
 
+    def discard(self) -> None:
+        """Close the channel without waiting. Use this only if the server has answered all its commands."""
+        self._watchers.clear()
+        if self.is_open:
+            self.raw.close()
+
     def _on_close(self, _: Any, reason: Exception) -> None:
         self.reason = reason
         if (limit := errors.size_limit_of(reason)) is not None:
@@ -190,5 +199,5 @@ async def request(connection: AmqpConnection, method: str, **arguments: Any) -> 
     """
     channel = await Channel.open(connection)
     answer = await channel.call(getattr(channel.raw, method), **arguments)
-    await channel.close()
+    channel.discard()
     return answer

@@ -80,7 +80,7 @@ class Probe:
     async def _wait(self, connection: AmqpConnection, name: str, pending: asyncio.Task[Any], timeout: float) -> Any:
         await asyncio.wait([pending], timeout=timeout * 3 / 4)
         if not pending.done():
-            await (await Channel.open(connection)).close()  # as many round trips as the request takes
+            await (await Channel.open(connection)).close()  # no fewer round trips than the request takes
             await asyncio.wait([pending], timeout=timeout / 4)  # after a stall of the server, a queue answers last
         if not pending.done():
             self._silent[name] = pending, time.monotonic() + _REST
@@ -124,7 +124,7 @@ async def _declare(channel: Channel, name: str, options: dict[str, Any]) -> Any:
         if error.reply_code == errors.NOT_FOUND and "no queue" not in errors.words_of(error):
             raise BrokerUnavailable(f"Queue {name!r} is down: {error.reply_text}. Start its node.") from error
         raise
-    await channel.close()
+    channel.discard()
     return declared
 
 

@@ -331,7 +331,7 @@ class Replies:
             del self._calls[mark]
         if channel.reason is not None and errors.code_of(channel.reason) != errors.NOT_FOUND:
             raise channel.reason
-        await channel.close()
+        channel.discard()
         # Without the exchange, there has never been a worker.
         return sorted(call.answers.values(), key=lambda snapshot: snapshot.worker)
 

@@ -1,6 +1,7 @@
 """Names, declares and binds the work queues, dead-letter queues and delay levels.
 
-Each is declared once per connection. An existing queue is never changed or deleted.
+Each is declared once per connection. An existing queue is never changed or deleted. To save round trips, only the
+last of several commands on a channel waits for an answer: see `Channel.call`.
 """
 
 from __future__ import annotations
@@ -271,8 +272,8 @@ class Topology:
     async def _declare_exchanges(self, connection: AmqpConnection) -> None:
         channel, names = await Channel.open(connection), self.names
         raw = channel.raw
-        await channel.call(raw.exchange_declare, exchange=names.exchange, durable=True)
-        await channel.call(raw.exchange_declare, exchange=names.lost, exchange_type="fanout", durable=True)
+        raw.exchange_declare(exchange=names.exchange, durable=True)
+        raw.exchange_declare(exchange=names.lost, exchange_type="fanout", durable=True)
         await channel.call(
             raw.exchange_declare,
             exchange=names.due,
@@ -285,12 +286,12 @@ class Topology:
         except (BrokerUnavailable, QueueMismatch) as error:
             _log.warning(_NO_DEAD_LETTERS, error)
         else:
-            await channel.call(raw.queue_bind, queue=names.lost_queue, exchange=names.lost, routing_key="")
+            raw.queue_bind(queue=names.lost_queue, exchange=names.lost, routing_key="")
             # For `Copier`: operators may write to this exchange only.
             await channel.call(
                 raw.queue_bind, queue=names.lost_queue, exchange=names.exchange, routing_key=names.lost_queue
             )
-        await channel.close()
+        channel.discard()
         self._has_exchanges = True
 
     async def _ensure_queue(self, connection: AmqpConnection, queue: str) -> None:
@@ -322,10 +323,13 @@ class Topology:
         await self.probe.declare(connection, names.gate_reports, QUORUM | SINGLE_CONSUMER)
         await self._ensure_exchanges(connection)
         channel = await Channel.open(connection)
-        await channel.call(channel.raw.exchange_declare, exchange=names.gate, durable=True)
-        for queue, exchange in ((names.gate_reports, names.gate), (names.gate_jobs, names.exchange)):
-            await channel.call(channel.raw.queue_bind, queue=queue, exchange=exchange, routing_key=queue)
-        await channel.close()
+        raw = channel.raw
+        raw.exchange_declare(exchange=names.gate, durable=True)
+        raw.queue_bind(queue=names.gate_reports, exchange=names.gate, routing_key=names.gate_reports)
+        await channel.call(
+            raw.queue_bind, queue=names.gate_jobs, exchange=names.exchange, routing_key=names.gate_jobs
+        )
+        channel.discard()
         self._queues.add(GATE)
 
     async def _declare_queue(self, connection: AmqpConnection, queue: str) -> None:
@@ -345,11 +349,14 @@ class Topology:
             self.classic.discard(queue)
         await self._ensure_exchanges(connection)
         channel = await Channel.open(connection)
-        bind = functools.partial(channel.call, channel.raw.queue_bind, queue=stored)
-        await bind(exchange=self.names.exchange, routing_key=stored)
-        if not is_dead:  # one word for each delay level, so that `eu.mail` is not `mail`
-            await bind(exchange=self.names.due, routing_key="*." * LEVELS + stored)
-        await channel.close()
+        bind = functools.partial(channel.raw.queue_bind, queue=stored)
+        if is_dead:
+            await channel.call(bind, exchange=self.names.exchange, routing_key=stored)
+        else:
+            bind(exchange=self.names.exchange, routing_key=stored)
+            # One word for each delay level, so that `eu.mail` is not `mail`.
+            await channel.call(bind, exchange=self.names.due, routing_key="*." * LEVELS + stored)
+        channel.discard()
         self._queues.add(queue)
         if not is_dead:
             await self._declare_dead(connection, queue + DEAD_SUFFIX)
@@ -396,7 +403,7 @@ class Topology:
         channel = await Channel.open(connection)
         for number in range(self._levels, min(levels + 1, LEVELS)):
             await self._declare_level(channel, number)
-        await channel.close()
+        channel.discard()
         self._levels = levels
 
     async def _declare_level(self, channel: Channel, number: int) -> None:
@@ -405,13 +412,13 @@ class Topology:
         below = self.names.below(number)
         arguments = level_arguments(self.names, number)
         skipped = "*." * (LEVELS - 1 - number)
-        await channel.call(raw.exchange_declare, exchange=name, exchange_type="topic", durable=True)
+        raw.exchange_declare(exchange=name, exchange_type="topic", durable=True)
         queues = {"1": name}
         if splits_levels(channel.connection):
             queues["2"] = self.names.high_level(number)
         for word, queue in queues.items():
             await channel.call(raw.queue_declare, queue=queue, durable=True, arguments=arguments)
-            await channel.call(raw.queue_bind, queue=queue, exchange=name, routing_key=f"{skipped}{word}.#")
+            raw.queue_bind(queue=queue, exchange=name, routing_key=f"{skipped}{word}.#")
         await channel.call(raw.exchange_bind, destination=below, source=name, routing_key=f"{skipped}0.#")
 
 
