@@ -154,7 +154,7 @@ class Producer:
         elif enqueueing.is_one_statement(jobs):
             if not is_held(self._plain.get().turn):  # as in a signal handler
                 ways.insert(0, self._store_plain)
-        elif jobs.size < _SHARED_BYTES and not (jobs.members or self._is_interrupting()):
+        elif jobs.size < _SHARED_BYTES and not (jobs.fast_rows or jobs.members or self._is_interrupting()):
             ways.insert(0, self._store_keyed)
         way = 0
         while True:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import logging
 import re
 from collections import defaultdict
@@ -349,13 +348,13 @@ class Topology:
             self.classic.discard(queue)
         await self._ensure_exchanges(connection)
         channel = await Channel.open(connection)
-        bind = functools.partial(channel.raw.queue_bind, queue=stored)
+        bind = channel.raw.queue_bind
         if is_dead:
-            await channel.call(bind, exchange=self.names.exchange, routing_key=stored)
+            await channel.call(bind, queue=stored, exchange=self.names.exchange, routing_key=stored)
         else:
-            bind(exchange=self.names.exchange, routing_key=stored)
+            bind(queue=stored, exchange=self.names.exchange, routing_key=stored)
             # One word for each delay level, so that `eu.mail` is not `mail`.
-            await channel.call(bind, exchange=self.names.due, routing_key="*." * LEVELS + stored)
+            await channel.call(bind, queue=stored, exchange=self.names.due, routing_key="*." * LEVELS + stored)
         channel.discard()
         self._queues.add(queue)
         if not is_dead:
