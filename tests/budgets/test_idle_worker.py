@@ -33,7 +33,7 @@ def test_an_idle_worker_beside_another_stays_within_its_budget(postgres_world, m
     names = [f"queue-{number}" for number in range(queues)]
     with Proxy(postgres_world.node.port) as proxy:
         other, worker = idle_worker(postgres_world, names), idle_worker(postgres_world, names, port=proxy.port)
-        until(lambda: other._thread._doze._is_flagged and worker._thread._doze._is_flagged)
+        until(lambda: other._thread._doze.is_flagged and worker._thread._doze.is_flagged)
         own, thread, readings = request.getfixturevalue("skipped"), worker._thread, []
         events, clock = thread._events, own.clock
 

@@ -81,9 +81,9 @@ def make_steady(world):
     world.sql("UPDATE dibs.dibs_sessions SET steady = steady - interval '2 hours'")
 
 
-def idle_worker(world, queues=("a",), *, port=None):
+def idle_worker(world, queues=("a",), *, port=None, query=""):
     """Return a consumer with a free slot that runs schedules and reconciles, as a worker's does."""
-    consumer = world.open(world.url_for(port=port)).consume(list(queues), limit=1)
+    consumer = world.open(world.url_for(port=port) + query).consume(list(queues), limit=1)
     catalog = Dibs("memory://").schedules._pack_catalog()
     registration = Registration(started=1, queues=tuple(queues), catalog=catalog)
     consumer.run_in_background()

@@ -133,11 +133,11 @@ def test_the_job_of_a_worker_that_dies_is_taken_over(postgres_world, dozing):
         dying.close(lambda: 0)
 
 
-def test_a_worker_is_watched_closely_unless_it_dozes_too(postgres_world, dozing):
+def test_a_worker_is_watched_closely_from_its_job_until_it_dozes_again(postgres_world, dozing):
     watcher, other = idle_worker(postgres_world), idle_worker(postgres_world, ["b"])
 
     def is_watching():
-        return getattr(watcher._thread._doze._last, "watches_awake_worker", None)
+        return getattr(watcher._thread._doze._last, "watches_unflagged", None)
 
     until(lambda: is_watching() is False)
     postgres_world.open().send([job("b")])
@@ -148,6 +148,40 @@ def test_a_worker_is_watched_closely_unless_it_dozes_too(postgres_world, dozing)
     other.settle([(delivery, Done(b"1"))])
     assert other.receive(1) == []
     until(lambda: is_watching() is False)
+
+
+@pytest.mark.usefixtures("long_lease")
+@pytest.mark.parametrize("task", ["plain", "limited"])
+def test_the_first_job_after_a_doze_is_watched_without_waiting_for_a_pulse(postgres_world, silent, monkeypatch, task):
+    watcher, other = idle_worker(postgres_world, ["b"]), idle_worker(postgres_world)
+    own = watcher._thread._doze
+    until(lambda: own._last and not own._last.watches_unflagged and own.next_pulse <= time.monotonic() + 0.01)
+    take_pulse = own.take_pulse
+
+    def take_last_pulse(prefix):
+        found = take_pulse(prefix)
+        own._next_pulse = time.monotonic() + HOUR
+        return found
+
+    monkeypatch.setattr(own, "take_pulse", take_last_pulse)
+    until(lambda: own.next_pulse > time.monotonic() + HOUR / 2)
+
+    silent.tasks[task].enqueue()
+
+    assert len(receive(other, 1)) == 1
+    until(lambda: own._last and own._last.watches_unflagged)
+
+
+def test_a_worker_that_would_not_notify_is_always_watched_closely(postgres_world, dozing):
+    dozing(idle_worker(postgres_world, query="?notify=off"))
+
+    assert dozing(idle_worker(postgres_world))._thread._doze._last.watches_unflagged
+
+
+def test_a_worker_behind_a_pooler_relies_on_no_flag(postgres_world, dozing, pgbouncer):
+    assert dozing(idle_worker(postgres_world))._thread._doze.is_flagged
+
+    assert dozing(idle_worker(postgres_world, port=pgbouncer.port))._thread._doze._last.watches_unflagged
 
 
 def test_the_lease_is_renewed(postgres_world, dozing, monkeypatch):

@@ -17,7 +17,7 @@ from dibs.brokers.tables.connection import Connection
 #: The channel for the ends of jobs.
 ENDS = "dibs.ends"
 #: Workers listen for these payloads: a queue has work (its name follows), a running job has a cancel request, and a
-#: worker has connected.
+#: worker has connected, or has lowered the flag of `consumer/doze.py`.
 LISTEN = "LISTEN dibs"
 WORK, CANCEL, JOINED = "q", "c", "w"
 

@@ -30,7 +30,7 @@ def pages(postgres_world):
         with closing(PostgresWorkerSession(database, [f"q{number}" for number in range(queues)], None)) as session:
             connection = session.connection
             (seen,) = connection.execute("SELECT CAST(pg_current_snapshot() AS text)").fetchone()
-            values = session.id, seen, 0, 0, 0, "", 2, None
+            values = session.id, seen, 0, 0, 0, "", 2, None, True
             assert json.loads(connection.execute(PULSE, values).fetchone()[0])[1:3] == [False, False]
             (((plan,),),) = connection.execute(f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {PULSE}", values).fetchall()
         return plan["Plan"]["Shared Hit Blocks"] + plan["Plan"]["Shared Read Blocks"]

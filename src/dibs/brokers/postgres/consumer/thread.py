@@ -208,6 +208,8 @@ class ConsumerThread:
         if self._requests.starts:
             self._mark_starts()
         self._exchange()
+        if self._doze.is_flagged and self._consumer.held:
+            self._doze.lower_flag()
         self._run_schedules()
         room = mailbox.room
         if room and mailbox.is_in_background and self._consumer.claimer.may_skip_poll:
@@ -362,6 +364,8 @@ class ConsumerThread:
         consumer, parked = self._consumer, self._consumer.claimer.parked
         claimed = consumer.receive(room)
         self._mailbox.put(claimed, is_cut=consumer.claimer.is_cut)
+        if claimed and self._doze.is_flagged:
+            self._doze.lower_flag()
         if claimed:
             self._polling.win()
         else:

@@ -34,7 +34,7 @@ _SURVEY_EVERY, _SURVEYED = 0.2, 16
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = f"SELECT seq, receipt FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
-PULSE = "SELECT dibs_pulse_1(?, ?, ?, ?, ?, ?, ?, ?) AS pulse"
+PULSE = "SELECT dibs_pulse_1(?, ?, ?, ?, ?, ?, ?, ?, ?) AS pulse"
 #: These are prepared. Their plan may date from empty tables, so a test checks that it suits full ones too.
 _FREQUENT = (
     *(*job_table.FREQUENT, *gate_table.FREQUENT, *gate_snapshot.FREQUENT),
@@ -73,6 +73,9 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         self._depths = PostgresDepths(self)
         self.id = self.lease.identity.id
         self.is_open = True
+        self.may_notify = database.may_notify
+        #: The monotonic time of the first unheeded news of another worker. `doze.py` resets it.
+        self.peer_news = math.inf
 
     def fileno(self) -> int:
         """Return the socket."""
@@ -104,6 +107,7 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         payloads = {payload for _, payload in notifications}
         if wakeups.JOINED in payloads:
             self.recovery.expect_peer()
+            self.peer_news = min(self.peer_news, time.monotonic())
         self.lease.has_cancels |= wakeups.CANCEL in payloads
         return [self._queues[payload] for payload in payloads if payload in self._queues]
 

@@ -28,10 +28,11 @@ BEGIN
             (SELECT true FROM dibs_waiting WHERE of_queue = name AND xid >= since ORDER BY xid LIMIT 1))) END;
 END $$;
 
--- The fields of `doze._Pulse` as JSON. Its work does not grow with the number of workers. A dozing worker's flag is
--- the advisory lock whose key is the complement of its connection's.
+-- The fields of `doze._Pulse` as JSON. Its work does not grow with the number of workers. A worker's flag is the
+-- advisory lock whose key is the complement of its connection's. Only a worker that `listens` may rely on one.
 CREATE FUNCTION dibs_pulse_1(
-    me bigint, seen text, last_ms bigint, now_ms bigint, soon_ms bigint, prefix text, watchers integer, flag bigint)
+    me bigint, seen text, last_ms bigint, now_ms bigint, soon_ms bigint, prefix text, watchers integer, flag bigint,
+    listens boolean)
 RETURNS text LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
@@ -56,7 +57,7 @@ BEGIN
             SELECT (other, (SELECT revision FROM dibs_catalogs WHERE worker = other))::text
             FROM unnest(ring) AS other)::text)),
         to_json(EXISTS (
-            SELECT FROM unnest(ring[1 : watchers]) AS other
-            WHERE pg_try_advisory_xact_lock_shared(~(dibs_session_1(other)).lock))),
+            SELECT FROM unnest(ring[1 : watchers]) AS other, dibs_session_1(other) AS its
+            WHERE its.lock IS NOT NULL AND (NOT listens OR pg_try_advisory_xact_lock_shared(~its.lock)))),
         to_json(coalesce(pg_try_advisory_lock(flag), false))]));
 END $$;
