@@ -225,8 +225,8 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         timeout, in_timed_thread = _check_timeout(timeout), state_of(self._source).in_timed_thread
         with self._timing(timeout):
             ending = await (in_timed_thread(0, self._read_ending) if timeout == 0 else self._await_end(timeout))
-            if ending is not None and (ending.is_cut or (not self.task and ending.result is not None)):
-                return await in_timed_thread(timeout, lambda: self._result_of(ending))  # it may ask the broker
+            if not self.task and ending is not None and ending.result is not None:
+                return await in_timed_thread(timeout, lambda: self._result_of(ending))  # it may read the task's name
             return self._result_of(ending)
 
     def _read(self, depth: Depth) -> JobInfo:
@@ -363,8 +363,6 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         """Return the job's result, or raise the error that explains why there is none."""
         if ending is None:
             raise self._unknown()
-        if ending.is_cut:
-            ending = self._broker.ledger.endings([self.id]).get(self.id, Ending(status="forgotten"))
         if ending.status == "done" and ending.result is not None:
             return self._decode(ending.result, ending.note, self.task or ending.task)
         raise _no_result(ending, self._name(), self.id)

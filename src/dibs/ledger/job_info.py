@@ -264,7 +264,7 @@ class Ending(msgspec.Struct, frozen=True, kw_only=True):
     error: str | None = None
     #: The task of a job that is done, if the same read had it.
     task: str | None = None
-    #: The result was left out, because its size would hold up other callers. `Ledger.endings` has it.
+    #: The result was left out, because its size would hold up other callers. No `Ledger` returns such an ending.
     is_cut: bool = False
 
 

@@ -164,7 +164,7 @@ class Ledger(Protocol):
     def watch(self, id: str, *, is_ours: bool) -> Future[Ending | None]:  # noqa: A002
         """Return a future for the job's ending. Waiters are notified; a thousand futures share one subscription.
 
-        The future's result is None if the job is unknown. It may be cut. Cancel the future to stop waiting.
+        The future's result is None if the job is unknown. Cancel the future to stop waiting.
 
         Args:
             id: the job's id.
@@ -211,7 +211,7 @@ class Ledger(Protocol):
         ...
 
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
-        """Return the endings of the jobs among `ids` that have ended. Does not wait, and cuts none."""
+        """Return the endings of the jobs among `ids` that have ended. Does not wait."""
         ...
 
     def minutes(self, since: int) -> list[Minute]:

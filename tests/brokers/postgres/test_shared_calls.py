@@ -204,15 +204,19 @@ def test_a_large_result_arrives_on_a_connection_of_its_own(app, downloads, read)
     assert [connection.is_closed for connection in downloads] == [True, True]
 
 
-def test_a_large_result_does_not_hold_up_the_thread_that_serves_all_waiting_callers(app, downloads):
-    job = app.tasks["plain"].enqueue("large")
-    with ThreadPoolExecutor(1) as pool:
-        waiting = pool.submit(job.result, TIMEOUT)
-        until(lambda: any(each._watchers for each in app.broker._engine._results._listeners.get().values()))
+def test_waiting_callers_share_one_download_that_holds_up_no_other_result(app, downloads):
+    large, small = app.tasks["plain"].enqueue("large"), app.tasks["plain"].using(delay=3600).enqueue("small")
+    ledger, turn = app.broker.ledger, app.broker._engine._shared._lender.get().long_turn
+    waiting = [ledger.watch(job.id, is_ours=True) for job in (large, large, large, small)]
 
+    with turn:
         app.drain()
+        small.cancel()
+        assert waiting.pop().result(TIMEOUT).status == "cancelled"
+        assert not any(each.done() for each in waiting)
 
-    assert (waiting.result(), [connection.is_closed for connection in downloads]) == (LARGE, [True])
+    assert {each.result(TIMEOUT).result for each in waiting} == {f'"{LARGE}"'.encode()}
+    assert [connection.is_closed for connection in downloads] == [True]
 
 
 def test_a_large_result_uses_the_shared_connection_if_the_server_has_no_other(app, postgres_world):

@@ -72,11 +72,8 @@ class PostgresEngine(Engine):
         with self.session() as session, session.connection.transaction(is_snapshot=True):
             yield session.connection
 
-    @contextmanager
-    def long_snapshot(self) -> Iterator[PostgresConnection]:
-        lending = self._shared.lend_for_long() if READ_ON.get() is None else self.session()
-        with lending as session, session.connection.transaction(is_snapshot=True):
-            yield session.connection
+    def long_snapshot(self) -> AbstractContextManager[PostgresConnection]:
+        return self._shared.long_snapshot() if READ_ON.get() is None else self.snapshot()
 
     def query(self, statement: str, parameters: Mapping[str, str | int]) -> list[Any]:
         if READ_ON.get() is None:
@@ -171,4 +168,4 @@ class PostgresEngine(Engine):
     def _results(self) -> Results:
         from dibs.brokers.postgres.results import Results  # noqa: PLC0415
 
-        return Results(self._database)
+        return Results(self._database, self._shared.long_snapshot)

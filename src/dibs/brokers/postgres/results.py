@@ -2,7 +2,8 @@
 
 A thread with one connection checks all awaited jobs together. A notification is only a hint: most transactions send
 none, and none arrives through a pooler. So the thread checks again and again, at growing intervals. It keeps waiting
-while the server is away, and disconnects when no caller has waited for a while.
+while the server is away, and disconnects when no caller has waited for a while. It leaves large results to another
+thread.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.libpq.binding import quote
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.sql.gate import merges
+from dibs.brokers.sql.ledger import glances
 from dibs.brokers.sql.ledger.watchers import FORGOTTEN, Watchers
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.ledger.job_info import Ending
@@ -41,13 +43,14 @@ _log = logging.getLogger("dibs.producer")
 class Results:
     """Thread-safe. It works after `close`, and in a forked child."""
 
-    def __init__(self, database: Database) -> None:
+    def __init__(self, database: Database, long_snapshot: glances.Snapshots) -> None:
         self._database = database
+        self._long_snapshot = long_snapshot
         #: By prefix.
         self._listeners = PerProcess[dict[str, _Listener]](dict)
 
     def watch(self, job_id: str, *, prefix: str) -> Future[Ending | None]:
-        listener = self._listeners.get().setdefault(prefix, _Listener(self._database, prefix))
+        listener = self._listeners.get().setdefault(prefix, _Listener(self._database, self._long_snapshot, prefix))
         close_with(self, listener)
         return listener.add(job_id)
 
@@ -62,8 +65,9 @@ class Results:
 class _Listener:
     """Starts its thread on demand. Only that thread uses the connection."""
 
-    def __init__(self, database: Database, prefix: str) -> None:
+    def __init__(self, database: Database, long_snapshot: glances.Snapshots, prefix: str) -> None:
         self._database = database
+        self._long_snapshot = long_snapshot
         self._prefix = prefix
         self._watchers = Watchers()
         self._lock = threading.Lock()
@@ -145,10 +149,24 @@ class _Listener:
             )
         took = time.monotonic() - begun
         self._has_warned = False
-        self._watchers.resolve(ended)
+        if large := [job_id for job_id, ending in ended.items() if ending is not None and ending.is_cut]:
+            self._start_download(self._watchers.split_off(large))
+        self._watchers.resolve({job_id: ending for job_id, ending in ended.items() if job_id not in large})
         if not ended:  # the ends of other jobs cause constant news, which must not keep the server busy
             time.sleep(min(took, _LONGEST))
         return bool(ended)
+
+    def _start_download(self, watchers: Watchers) -> None:
+        try:
+            threading.Thread(target=self._download, args=(watchers,), name="dibs-download", daemon=True).start()
+        except RuntimeError:  # no thread is available
+            self._download(watchers)
+
+    def _download(self, watchers: Watchers) -> None:
+        try:
+            watchers.resolve(glances.download(self._long_snapshot, watchers.ids(), prefix=self._prefix))
+        except BrokerError as error:
+            watchers.fail(error)
 
     def _connect(self) -> PostgresConnection:
         connection = self._database.connect()

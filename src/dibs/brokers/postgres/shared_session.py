@@ -80,8 +80,8 @@ class SharedSession:
             raise
 
     @contextmanager
-    def lend_for_long(self) -> Iterator[PostgresSession]:
-        """Lend a new connection for a download, to one thread at a time. If the server refuses it, do as `lend`."""
+    def long_snapshot(self) -> Iterator[PostgresConnection]:
+        """Lend a new connection for a download, to one thread at a time. If the server refuses it, the shared one."""
         turn, timeout = self._lender.get().long_turn, self._database.timeout
         with ensuring(partial(release_if_held, turn)), ExitStack() as stack:
             turn.acquire(timeout=limited(timeout))  # a download that takes longer is joined by a second one
@@ -90,7 +90,8 @@ class SharedSession:
             except AccessRefused, BrokerUnavailable:
                 session = stack.enter_context(self.lend())
             try:
-                yield session
+                with session.connection.transaction(is_snapshot=True):
+                    yield session.connection
             except ConnectionLost as error:
                 error.patience = timeout
                 raise
@@ -114,7 +115,7 @@ class _Lender:
 
     def __init__(self, database: Database, frequent: Sequence[str]) -> None:
         self.lock = threading.RLock()
-        #: Held by the thread that has the connection of `lend_for_long`.
+        #: Held by the thread that has the connection of `long_snapshot`.
         self.long_turn = threading.RLock()
         self.begun: login.Begun = {}
         self._frequent = frequent

@@ -1,15 +1,21 @@
 """What the handle of a job asks for, in one statement: its status, or how it ended.
 
-It follows a merge and knows another app's queue. It reads no arguments, and no large result.
+It follows a merge and knows another app's queue. It reads no arguments. A large result takes a `download`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection
+from contextlib import AbstractContextManager
 from typing import NamedTuple
 
 from dibs.brokers.sql.app_scope import IS_UNCLAIMED, AppScope
 from dibs.brokers.sql.engine import Engine
+from dibs.brokers.sql.failover import repeatable
+from dibs.brokers.sql.gate import merges
+from dibs.brokers.sql.ledger.watchers import FORGOTTEN
 from dibs.brokers.tables import queries
+from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import DUE
 from dibs.ledger.job_info import ENDED, Ending, Status
 from dibs.outcome import RESULT_BYTES
@@ -32,6 +38,8 @@ SELECT 1 FROM dibs_jobs WHERE length(result) > {RESULT_BYTES} AND seq IN (SELECT
     UNION ALL SELECT job FROM dibs_merges WHERE call IN (SELECT value FROM json_each(?1))))
 """  # noqa: S608 -- of constants
 
+type Snapshots = Callable[[], AbstractContextManager[Connection]]
+
 
 class Glance(NamedTuple):
     """The result of `read`."""
@@ -52,4 +60,14 @@ def read(engine: Engine, scope: AppScope, job_id: str, *, with_ending: bool, is_
     if not queue.startswith(scope.prefix) or (is_unclaimed and not is_ours and scope.foreign_among([queue])):
         return None
     status = queries.to_status(values[0], due, engine.now())
-    return Glance(found, status, queries.to_ending(values) if with_ending and status in ENDED else None)
+    ending = queries.to_ending(values) if with_ending and status in ENDED else None
+    if ending is not None and ending.is_cut:
+        ending = download(engine.long_snapshot, [found], prefix=scope.prefix)[found]
+    return Glance(found, status, ending)
+
+
+@repeatable
+def download(long_snapshot: Snapshots, ids: Collection[str], *, prefix: str) -> dict[str, Ending | None]:
+    """Return the whole endings of jobs whose results were cut. See `Engine.long_snapshot`."""
+    with long_snapshot() as connection:
+        return dict.fromkeys(ids, FORGOTTEN) | merges.outcomes(connection, ids, prefix=prefix, missing=FORGOTTEN)

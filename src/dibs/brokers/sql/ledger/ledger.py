@@ -153,7 +153,8 @@ class SqlLedger(TableLedger):
 
     @repeatable
     def endings(self, ids: Collection[str]) -> dict[str, Ending]:
-        return {job_id: ending for job_id in ids if (ending := self._ending(job_id)) is not None}
+        found = {job_id: glances.read(self._engine, self._app_scope, job_id, with_ending=True) for job_id in ids}
+        return {job_id: each.ending for job_id, each in found.items() if each and each.ending}
 
     @repeatable
     def journal_pages(self, requests: Collection[PageRequest]) -> dict[PageRequest, JournalPage]:
@@ -215,13 +216,6 @@ class SqlLedger(TableLedger):
         infos = queries.find(connection, set(jobs.values()), prefix=self._prefix, now=self._engine.now(), depth=depth)
         found = {info.id: info for info in _completed(connection, infos)}
         return {asked: found[job_id] for asked, job_id in jobs.items() if job_id in found}
-
-    def _ending(self, job_id: str) -> Ending | None:
-        found = glances.read(self._engine, self._app_scope, job_id, with_ending=True)
-        if found is None or found.ending is None or not found.ending.is_cut:
-            return None if found is None else found.ending
-        with self._engine.long_snapshot() as connection:
-            return queries.endings(connection, [found.id], prefix=self._prefix).get(found.id)
 
 
 def _with_cancel(connection: Connection, job: JobInfo, now: int) -> JobInfo:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
@@ -38,6 +38,13 @@ class Watchers:
         """Return the ids of the awaited jobs."""
         with self._lock:
             return list(self._futures)
+
+    def split_off(self, ids: Iterable[str]) -> Watchers:
+        """Remove the futures of these jobs, and return them."""
+        others = Watchers()
+        with self._lock:
+            others._futures = {job_id: self._futures.pop(job_id, []) for job_id in ids}
+        return others
 
     def resolve(self, endings: Mapping[str, Ending | None]) -> None:
         """Set the results of these jobs' futures. Their callbacks run in this thread, so hold no lock."""
