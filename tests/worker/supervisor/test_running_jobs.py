@@ -130,3 +130,19 @@ def test_a_job_whose_start_mark_the_broker_already_has_is_buried_even_if_its_exe
     assert [answer.instead.reason for answer in worker.executor.received(StartAnswer)] == ["crashed"]
     worker.crash_executor()
     assert worker.stored() == ["dead"]
+
+
+def test_a_job_that_arrives_cancelled_makes_the_worker_ask_for_the_next_at_once(worker):
+    """RabbitMQ delivers only after a `receive` that leaves room, and no event would follow."""
+    worker.enqueue()
+    (delivery,) = receive(worker.consumer, 1)
+    client = worker.supervisor._client
+
+    with patch.object(worker.consumer, "timeout", return_value=None):
+        with patch.multiple(worker.consumer, receive=lambda _: [delivery], cancelled=lambda: [delivery]):
+            worker.turn()
+        timeout = client.timeout()
+        worker.turn()
+
+        assert (worker.stored(), timeout) == (["cancelled"], 0)
+        assert client.timeout() > 0

@@ -83,6 +83,8 @@ class BrokerClient:
         self.ended: Counter[type[Outcome]] = Counter()
         #: Set by each outcome, unless the worker lacks the job's task or a parameter. `IdleExit` clears it.
         self.has_ended_job = False
+        #: A job has ended since the last `receive`, so the consumer does not know of its slot.
+        self._has_new_room = False
         #: Counts the stored outcomes if metrics are served.
         self.tally: OutcomeCounters | None = None
         self._warning_due = 0.0
@@ -206,6 +208,8 @@ class BrokerClient:
         """Return the seconds until `receive` must be called even without an event, or None."""
         if self._consumer is None or self.pause.is_on:
             return self.pause.left and min(self.pause.left, _LOST_INTERVAL)
+        if self._has_new_room:
+            return 0.0
         due = self.scheduling.due
         if self.reconciling is not None and self.reconciling.due < due:
             due = self.reconciling.due
@@ -238,6 +242,7 @@ class BrokerClient:
         if isinstance(outcome, Done):
             self.ended[Done] += 1
             return
+        self._has_new_room |= not isinstance(outcome, Released)  # that job would come straight back
         self._log(delivery, outcome)
         if not isinstance(outcome, RetryIn) or (outcome.run is not None and not outcome.is_snooze):
             self.ended[type(outcome)] += 1
@@ -323,6 +328,7 @@ class BrokerClient:
 
     def receive(self, limit: int, executors: Sequence[ExecutorHandle] = ()) -> Sequence[Delivery]:
         """Store the outcomes, and return at most `limit` deliveries. An executor may get waiting jobs to revise."""
+        self._has_new_room = False
         deliveries = self._exchange(limit) if self._outcomes else None
         if deliveries is None:
             self.record()
