@@ -12,10 +12,12 @@ from tests.support.waiting import TIMEOUT, job, receive
 from tests.support.worlds_sqlite import SqliteWorld
 
 WAITER = """
-import sys
+import contextlib, sys
 from dibs.brokers import connect
 broker = connect(sys.argv[1])
-broker.ledger.watch("unknown", is_ours=False)  # loads the module
+broker.ledger.watch("unknown", is_ours=False)  # loads the module in the releases
+with contextlib.suppress(ImportError):
+    import dibs.brokers.sqlite.results
 often = {"_POLL_OFTEN", "_LOOK_OFTEN"}  # the second is its name in the releases
 (module,) = [each for name, each in sys.modules.items() if "dibs." in name and often & vars(each).keys()]
 module._POLL_EVERY = module._POLL_OFTEN = 3600.0  # so only a wake-up ends the wait
