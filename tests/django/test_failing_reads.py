@@ -27,7 +27,7 @@ def test_a_transaction_commits_after_a_read_has_failed(run):
     seen = run("""
         brief = "SET LOCAL lock_timeout = 1"
         seen.append(request(job.status, "dibs_meta", first=brief))  # the check of a process's first read
-        seen.append(request(job.status, "dibs_notes", meanwhile=cancel))
+        seen.append(request(job.status, "dibs_merges", meanwhile=cancel))
         seen.append(request(control.queues, "dibs_workers", first=brief))
         seen.append(request(lambda: control.purge("default"), "dibs_workers", first=brief))
         seen += [request(job.cancel, "dibs_notes", first=brief), job.status()]
@@ -125,7 +125,7 @@ def test_a_read_that_outlasts_a_timeout_of_the_role_or_of_dibs_keeps_the_transac
     seen = run("""
         seen.append(request(job.cancel, "dibs_notes", first="SET LOCAL statement_timeout = '2s'"))
         app.use(patience=1)
-        seen.append(request(job.status, "dibs_notes"))
+        seen.append(request(job.status, "dibs_merges"))
     """)
 
     assert seen == ["requested, kept", "BrokerBusy, kept"]
