@@ -73,9 +73,9 @@ def test_what_root_makes_beside_a_database_is_its_owners(world: SqliteWorld, roo
     os.chown(world.path, NOBODY, NOBODY)
     broker = world.open()
 
-    broker.send([job("a")])
+    broker.send([sent := job("a")])
     broker.consume(["a"], limit=1)
-    broker.ledger.watch("unknown", is_ours=True)
+    broker.ledger.watch(sent.id, is_ours=True).cancel()
 
     directory = Path(f"{world.path}-run")
     assert {path.owner() for path in (directory, *directory.iterdir())} == {world.path.owner()}
