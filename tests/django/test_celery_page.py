@@ -6,7 +6,7 @@ import pytest
 
 from tests.docs.reader import DOCS, blocks
 
-PAGES = "start/celery.md", "reference/celery.md", "recipes/celery-task-classes.md", "recipes/celery-beat.md"
+PAGES = "switching/celery.md", "reference/celery.md", "switching/celery-task-classes.md", "switching/celery-beat.md"
 #: Stands in for django-celery-beat, with the fields that the manual's script reads.
 BEAT = """
     from datetime import UTC, datetime, timedelta

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.reader import DOCS, MANUAL, PAGES, Reader, blocks, missing, name_of
+from tests.docs.reader import MANUAL, PAGES, Reader, blocks, missing, name_of
 
 WITH_EXAMPLES = [page for page in MANUAL if any(block.is_example for block in blocks(page.read_text()))]
+RECIPES = {page.stem: page for page in MANUAL if page.parent.name in {"recipes", "tasks"}}
 #: Programs that try a recipe's code. Each runs as the last example of its page.
 CHECKS = {
-    DOCS / "recipes" / f"{file.stem.replace('_', '-')}.md": file
-    for file in Path(__file__).with_name("recipe_checks").glob("*.py")
+    RECIPES[file.stem.replace("_", "-")]: file for file in Path(__file__).with_name("recipe_checks").glob("*.py")
 }
 
 

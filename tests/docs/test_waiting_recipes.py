@@ -169,7 +169,7 @@ def test_simultaneous_calls_leave_only_the_newest_job(start, tmp_path):
 
 
 def test_a_failure_holds_its_key_until_a_retry_or_a_cancel(start, tmp_path):
-    books = start("recipes/hold-order.md", "books")
+    books = start("tasks/order.md", "books")
     failed = [books.book.using(retries=0).enqueue(account, "deposit") for account in (1, 2)]
     until(lambda: all(snoozes_of(books, job.id) for job in failed))
     for account in (1, 2, 3):
@@ -187,7 +187,7 @@ def test_a_failure_holds_its_key_until_a_retry_or_a_cancel(start, tmp_path):
 
 
 def test_a_reminder_moves_to_a_later_and_an_earlier_time(start):
-    reminders = start("recipes/postpone.md", "reminders")
+    reminders = start("tasks/debouncing.md", "reminders")
     now = datetime.now(UTC).replace(microsecond=0)
     job = reminders.remind.using(at=now + timedelta(days=1)).enqueue(7)
 
