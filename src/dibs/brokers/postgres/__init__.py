@@ -8,5 +8,5 @@ Begin with `engine.py`, which implements `dibs.brokers.sql.engine` together with
     wake-ups  wakeups.py, and results.py for callers
 
 `database.py` opens every connection, and `libpq/` runs statements on one. `installer.py` creates the tables and
-functions of `schema/`. Released files there never change, so their comments may name modules that have moved.
+functions of `schema/`, whose released statements never change. `CLAIM.md` follows three jobs through a claim.
 """

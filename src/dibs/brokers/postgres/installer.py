@@ -1,7 +1,8 @@
 """Creates dibs' schema, or the parts that it lacks, from the files in `schema/`.
 
 The schema is permanent: a release may only add objects and columns, so that old and new workers run together. A
-changed function gets a new version in its name. If nothing is missing, no right to create anything is needed.
+changed function gets a new version in its name, and the superseded one moves to `schema/older.sql`. If nothing is
+missing, no right to create anything is needed.
 New objects get the owner and the rights of the older ones. Only the public `dibs_enqueue` is replaced, so that it
 calls its newest version. No Python program needs that, so a role that may not do it goes on.
 """
@@ -31,8 +32,8 @@ SCHEMA_VERSION = 1
 _FILES = (
     *("meta.sql", "jobs.sql", "tables.sql", "workers.sql", "gate.sql", "rates.sql", "turns.sql", "order.sql"),
     *("flows.sql", "errors.sql", "transitions.sql", "enqueueing.sql", "reconciling.sql", "pictures.sql"),
-    *("batches.sql", "public.sql", "sql_calls.sql", "requeueing.sql", "crowding.sql", "sql_enqueue.sql"),
-    *("journal.sql", "large_jobs.sql", "idling.sql"),
+    *("batches.sql", "older.sql", "public.sql", "sql_calls.sql", "requeueing.sql", "crowding.sql"),
+    *("sql_enqueue.sql", "journal.sql", "large_jobs.sql", "idling.sql"),
 )
 _STATEMENT = re.compile(r"(?s)(?:\s|--[^\n]*)*+((?:--[^\n]*|\$\$.*?\$\$|'[^']*'|[^;])++);")
 _CREATED = re.compile(r"CREATE (?:\w+ )+?(dibs_\w+)|ALTER TABLE (dibs_\w+)\s+ADD COLUMN (\w+)")

@@ -1,4 +1,4 @@
--- The claim and the settle of many jobs. They store the same rows as dibs_claim_1 and dibs_settle_1, which cost less
+-- The claim and the settle of many jobs. They store the same rows as dibs_claim_3 and dibs_settle_1, which cost less
 -- for a few jobs. transitions.sql explains the SET clauses.
 
 -- Jobs that differ only in the columns that are arrays here. The last three arrays are NULL if no job has a value.
@@ -31,7 +31,7 @@ CREATE FUNCTION dibs_calls_of_1(seqs bigint[], low bigint, high bigint) RETURNS 
     ) AS call
 $$;
 
--- Does as dibs_claim_1. Beyond the first `free_jobs`, it takes a job only if those before it have at most
+-- Does as dibs_claim_3. Beyond the first `free_jobs`, it takes a job only if those before it have at most
 -- `most_bytes`. The last row has no jobs, but the bytes of all, the new bookmark, and 1 if any task is paused.
 CREATE FUNCTION dibs_claim_2(
     of_queue text, wanted integer, new_receipt bigint, now_ms bigint, bookmark text, free_jobs integer, most_bytes bigint

@@ -15,7 +15,7 @@ BEGIN
         dibs_woken_lines_1(q, start, moment, 32503680000000, 32, of_key), moment, dibs_next_wake_1(q, moment));
 END $$;
 
--- The fields of `GateSnapshot`. The arguments are those of dibs_look_at_gate_1, which older versions call.
+-- The fields of `GateSnapshot`, all from one snapshot. `marks` has the bookmark of each queue.
 CREATE FUNCTION dibs_look_at_gate_2(marks jsonb, seen text, known bigint[], of_due integer, of_key integer, moment bigint)
 RETURNS text LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
@@ -32,7 +32,7 @@ BEGIN
         FROM jsonb_each(marks), dibs_look_at_queue_1(key, value, of_due, of_key) AS look);
 END $$;
 
--- Takes the locks of dibs_try_keys_1 for the first `wanted` of these jobs that are still parked, and whose keys no other
+-- Takes the locks of dibs_await_keys_1 for the first `wanted` of these jobs that are still parked, and whose keys no other
 -- claim has. `jobs` has [seq, [key, …]] for each. The caller then decides which of them start.
 --
 -- If it gets none, it waits for the first `busy` key, for `patience` ms. With `insists`, it passes over no job before that.

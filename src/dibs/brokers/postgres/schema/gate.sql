@@ -74,14 +74,6 @@ CREATE TABLE dibs_schedulers (namespace text COLLATE "C" PRIMARY KEY, joined big
 CREATE FUNCTION dibs_keys_1(headers text) RETURNS text LANGUAGE sql IMMUTABLE
 RETURN (replace(headers, chr(92) || 'u0000', chr(92) || 'ufffd')::json -> 'dibs-keys')::text;
 
--- The [limit, by] in the JSON of a job's keys.
-CREATE FUNCTION dibs_limit_1(keys text) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
-DECLARE
-    found_keys jsonb := replace(keys, chr(92) || 'u0000', chr(92) || 'ufffd');
-BEGIN
-    RETURN jsonb_build_array(coalesce(found_keys ->> 'limit', ''), coalesce(found_keys ->> 'by', ''));
-END $$;
-
 -- Lists calls that a caller's transaction has stored as parked jobs, for a worker to merge. It reads and locks nothing.
 CREATE FUNCTION dibs_arrive_1(seqs bigint[], queues text[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
@@ -331,16 +323,6 @@ BEGIN
         timers, coalesce(has_behind, false), clocks);
 END $$;
 
--- The fields of `Look`, all from one snapshot. `marks` has the bookmark of each queue.
-CREATE FUNCTION dibs_look_at_gate_1(marks jsonb, seen text, known bigint[], of_due integer, of_key integer) RETURNS text
-LANGUAGE plpgsql STABLE AS $$
-BEGIN
-    RETURN json_build_array(
-        CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN pg_current_snapshot()::text END,
-        (SELECT coalesce(json_object_agg(key, dibs_look_at_queue_1(key, value, of_due, of_key)), '{}') FROM jsonb_each(marks)),
-        dibs_holders_1(seen, known));
-END $$;
-
 -- Claiming. These functions skip the rows that another transaction has locked.
 
 CREATE FUNCTION dibs_promote_parked_1(q text, start bigint, moment bigint, most integer) RETURNS SETOF dibs_waiting
@@ -396,13 +378,6 @@ BEGIN
     RETURN QUERY SELECT seq FROM dibs_calls WHERE seq = ANY (locked) AND expires < moment;
 END $$;
 
--- Returns the keys that another claim has locked. The keys share 1,024 locks.
-CREATE FUNCTION dibs_try_keys_1(wanted text[]) RETURNS SETOF text LANGUAGE plpgsql AS $$
-BEGIN
-    RETURN QUERY SELECT key FROM unnest(wanted) AS key
-    WHERE NOT pg_try_advisory_xact_lock('dibs_waiting'::regclass::integer, hashtext(key) & 1023);
-END $$;
-
 -- Waits a moment for these jobs. Otherwise a steady stream of merges would keep a job locked, and it would never start.
 CREATE FUNCTION dibs_await_parked_1(seqs bigint[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
@@ -411,43 +386,6 @@ BEGIN
     PERFORM FROM dibs_states WHERE seq = ANY (seqs) AND state + 0 = 1 FOR UPDATE;
 EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
     RETURN;
-END $$;
-
--- Starts those of these jobs that are still parked, and due or expired. An expired job holds no keys.
--- A debounced call can give a job another limit key, which the claim has not checked. So `limits` has the [limit, by]
--- that the claim saw, by seq.
-CREATE FUNCTION dibs_hold_parked_1(seqs bigint[], q text, new_receipt bigint, moment bigint, limits jsonb)
-RETURNS SETOF dibs_jobs LANGUAGE plpgsql
-SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
-SET jit = off AS $$
-DECLARE
-    locked bigint[];
-    expired bigint[];
-    held bigint[];
-BEGIN
-    PERFORM FROM dibs_workers WHERE id = new_receipt >> 40 FOR KEY SHARE;
-    -- Behind a pooler a connection can outlast a crash, after which xids are used again and its bookmarks miss holders.
-    IF NOT FOUND OR (dibs_session_1(new_receipt >> 40)).boot IS NULL OR (SELECT paused = 1 FROM dibs_queues WHERE name = q) THEN
-        RETURN;
-    END IF;
-    FOR attempt IN 1..2 LOOP
-        locked := ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY (seqs) AND state + 0 = 1 FOR UPDATE SKIP LOCKED);
-        EXIT WHEN attempt = 2 OR cardinality(locked) = cardinality(seqs);
-        PERFORM dibs_await_parked_1(seqs);
-    END LOOP;
-    expired := ARRAY(SELECT seq FROM dibs_calls WHERE seq = ANY (locked) AND expires < moment);
-    WITH started_jobs AS (
-        UPDATE dibs_states
-        SET state = 2, receipt = new_receipt, started = moment, queue = q, due = nullif(due - 32503680000000, 0),
-            xid = pg_current_xact_id(), keys = CASE WHEN seq <> ALL (expired) THEN keys END,
-            unique_key = CASE WHEN seq <> ALL (expired) THEN unique_key END
-        WHERE seq = ANY (locked) AND (due - 32503680000000 <= moment OR seq = ANY (expired))
-            AND (last_call IS NULL OR NOT limits ? seq::text OR limits -> seq::text = dibs_limit_1(keys))
-        RETURNING seq)
-    SELECT array_agg(seq) INTO held FROM started_jobs;
-    PERFORM dibs_remove_stale_1(seqs);
-    RETURN QUERY SELECT job.* FROM unnest(held) AS wanted, LATERAL (
-        SELECT * FROM dibs_jobs WHERE seq = wanted AND state + 0 = 2 LIMIT 1) AS job;
 END $$;
 
 -- The [limit, by, cost] of each limit in the JSON of a job's keys.
@@ -460,8 +398,9 @@ BEGIN
         FROM jsonb_array_elements(jsonb_build_array(found_keys) || coalesce(found_keys -> 'more', '[]')) AS one));
 END $$;
 
--- As dibs_hold_parked_1, which older versions call. A debounced call can also change costs and further limits, so
--- `limits` has the values of dibs_limit_3.
+-- Starts those of these jobs that are still parked, and due or expired. An expired job holds no keys.
+-- A debounced call can give a job other limit keys and costs, which the claim has not checked. So `limits` has the
+-- value of dibs_limit_3 that the claim saw, by seq.
 CREATE FUNCTION dibs_hold_parked_3(seqs bigint[], q text, new_receipt bigint, moment bigint, limits jsonb)
 RETURNS SETOF dibs_jobs LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off

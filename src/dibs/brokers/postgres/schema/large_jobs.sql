@@ -22,8 +22,9 @@ BEGIN
         WHERE coalesce(bytes_before, 0) <= most_bytes)];
 END $$;
 
--- As dibs_claim_1, which older versions call. It takes a job only if those before it have at most `most_bytes`, and
--- the last row has the bytes of all as its `due`.
+-- Makes due jobs ready, and then claims at most `wanted`. It takes a job only if those before it have at most
+-- `most_bytes`. The last row is not a job: its `id` is the new bookmark, its `priority` is 1 if any task is paused, and
+-- its `due` has the bytes of all jobs.
 CREATE FUNCTION dibs_claim_3(
     of_queue text, wanted integer, new_receipt bigint, now_ms bigint, bookmark text, most_bytes bigint
 ) RETURNS SETOF dibs_claimed_1 LANGUAGE plpgsql

@@ -1,6 +1,6 @@
 -- The functions for triggers and for programs in other languages, at the end of this file. They store and read what
 -- Python does, and run with the caller's rights. tests/brokers/postgres/clients/test_sql_enqueue.py compares both.
--- sql_calls.sql and sql_enqueue.sql have the present versions of dibs_unique_key_1 and dibs_enqueue_call_1.
+-- sql_enqueue.sql has the enqueue itself, and sql_calls.sql its keys and tags.
 
 -- The options of each task, and its limits in each queue. consumer/task_rows.py writes and describes them.
 CREATE TABLE dibs_tasks (
@@ -96,40 +96,6 @@ BEGIN
     END LOOP;
 END $$;
 
--- Returns the header dibs-keys of a unique call as functions/key_parts.py makes it. NULL: only Python can compute it.
-CREATE FUNCTION dibs_unique_key_1(namespace text, task text, entry jsonb, arguments jsonb, headers jsonb)
-RETURNS jsonb LANGUAGE plpgsql AS $$
-DECLARE
-    parts jsonb := entry->'unique_parts';
-    part jsonb;
-    given text;
-    others jsonb := arguments;
-    texts text[] := ARRAY[to_json(namespace)::text, to_json(task)::text];
-    labels text[] := '{}';
-    label text;
-BEGIN
-    FOR place IN 0 .. jsonb_array_length(parts) - 1 LOOP
-        part := parts->place;
-        given := CASE WHEN part ? 'is_header' THEN coalesce(headers->(part->>'name'), 'null')
-                      ELSE arguments->(part->>'name') END;
-        IF given IS NULL OR given COLLATE "C" !~ format('^(?:%s)$', part->>'pattern') THEN
-            RETURN NULL;
-        END IF;
-        texts := texts || given;
-        labels := labels || format('%s=%s', part->>'name', left(given, 120));
-        others := others - (part->>'name');
-    END LOOP;
-    IF entry ? 'is_unique_by_all' AND others <> '{}' THEN
-        RETURN NULL;
-    END IF;
-    label := CASE WHEN entry ? 'is_private' THEN 'private' ELSE array_to_string(labels, ', ') END;
-    RETURN jsonb_strip_nulls(jsonb_build_object(
-        'unique', left(encode(sha256(convert_to('[' || array_to_string(texts, ',') || ']', 'UTF8')), 'hex'), 32),
-        'unique_label', CASE WHEN length(label) > 120 THEN left(label, 119) || chr(8230) ELSE label END,
-        'is_derived', nullif(entry ? 'is_private' OR parts->0->>'name' = 'key', false),
-        'skips', entry->'skips', 'debounce', entry->'debounce', 'max_wait', entry->'max_wait'));
-END $$;
-
 -- Tells whether a job or a merged call has this id. Unlike a query, an insert also meets rows that are newer than the
 -- snapshot, and waits for a worker that is merging the call.
 CREATE FUNCTION dibs_is_taken_1(job_id text) RETURNS boolean LANGUAGE plpgsql AS $$
@@ -140,93 +106,6 @@ BEGIN
 EXCEPTION
     WHEN unique_violation THEN RETURN true;
     WHEN raise_exception THEN RETURN false;
-END $$;
-
--- It inserts the rows itself. dibs_enqueue_2 would nearly double the cost of a trigger, and at a stricter level than
--- READ COMMITTED it would take a subtransaction for each row.
-CREATE FUNCTION dibs_enqueue_call_1(task text, arguments jsonb, options jsonb) RETURNS text LANGUAGE plpgsql AS $$
-DECLARE
-    now_ms bigint := floor(date_part('epoch', clock_timestamp()) * 1000);
-    stamp text := lpad(to_hex(now_ms), 12, '0');
-    job_id text := coalesce(  -- a UUID of version 7
-        options->>'id', left(stamp, 8) || '-' || right(stamp, 4) || '-7' || substr(gen_random_uuid()::text, 16));
-    prefix text := coalesce(nullif(options->>'namespace', '') || '.', '');
-    headers jsonb := coalesce(nullif(options->'headers', 'null'), '{}');
-    body bytea := convert_to('{"args":[],"kwargs":' || arguments::text || '}', 'UTF8');
-    entry jsonb;
-    keys jsonb;
-    queue text;
-    priority integer;
-    due bigint;
-    is_apart boolean;
-    made bigint;
-BEGIN
-    IF task IS NULL THEN
-        PERFORM dibs_refuse_1('the task is NULL. Pass its name.');
-    ELSIF jsonb_typeof(arguments) IS DISTINCT FROM 'object' THEN
-        PERFORM dibs_refuse_1(format(
-            'the arguments must be a JSON object with the names of the parameters, not %s.',
-            coalesce('a JSON ' || jsonb_typeof(arguments), 'NULL')));
-    ELSIF length(body) > 134217728 THEN
-        PERFORM dibs_refuse_1('the arguments have over 128 MiB. Store large data elsewhere and pass a reference.');
-    ELSIF options NOT IN ('{}', 'null') THEN
-        PERFORM dibs_check_options_1(options);
-    END IF;
-
-    SELECT known.entry INTO entry FROM dibs_tasks AS known WHERE known.namespace = prefix AND known.name = task;
-    IF NOT FOUND THEN
-        entry := '{}';
-        PERFORM dibs_check_name_1('task', task), dibs_warn_1(format(
-            'no worker has registered the task %s, so its job gets the default options. Check the name and the '
-            'namespace, or start a worker.', to_json(task)));
-    END IF;
-    queue := prefix || coalesce(options->>'queue', entry->>'queue', 'default');
-    priority := coalesce(options->>'priority', entry->>'priority', '4')::numeric;
-    due := now_ms + round((options->>'delay')::numeric * 1000);
-
-    IF entry ? 'unique_parts' THEN
-        keys := dibs_unique_key_1(left(prefix, -1), task, entry, arguments, headers);
-        IF keys IS NULL THEN
-            PERFORM dibs_warn_1(format(
-                'this call of the unique task %s is not merged, because SQL cannot compute its key. Pass each of %s '
-                'as text, an integer, a UUID, a date, a boolean or null, as its annotation says.',
-                to_json(task), entry->'key_names'->'unique'));
-        ELSIF keys ? 'debounce' THEN  -- as `start_debounce` in model/merging.py
-            keys := keys || jsonb_build_object('called', now_ms, 'first_call', coalesce(due, now_ms));
-            due := least(coalesce(due, now_ms) + (keys->'debounce')::bigint, now_ms + 34560000000);
-        END IF;
-    END IF;
-    IF keys IS NOT NULL THEN  -- it is parked until a worker merges it
-        headers := headers || jsonb_build_object('dibs-keys', keys);
-        due := 32503680000000 + coalesce(due, 0);
-    END IF;
-
-    IF options->>'id' IS NOT NULL AND dibs_is_taken_1(job_id) THEN
-        RETURN NULL;
-    END IF;
-    is_apart := length(body) > 16384 AND NOT entry ? 'is_private';
-    INSERT INTO dibs_calls (id, enqueued, expires, private, task, content_type, headers, body)
-    VALUES (
-        job_id, now_ms, now_ms + (entry->'expires')::bigint, (entry ? 'is_private')::integer, task, 'application/json',
-        nullif(headers, '{}'), CASE WHEN is_apart THEN '' ELSE body END)
-    ON CONFLICT (id) DO NOTHING RETURNING seq INTO made;
-    IF made IS NULL THEN
-        RETURN NULL;
-    END IF;
-    INSERT INTO dibs_states (seq, queue, priority, lane, keep, state, due)
-    VALUES (
-        made, queue, priority, dibs_lane_1(priority), coalesce(entry->>'keep', '86400')::numeric * 1000,
-        CASE WHEN due > now_ms THEN 1 ELSE 0 END, due);
-    IF is_apart THEN
-        INSERT INTO dibs_bodies (job, body) VALUES (job_id, body);
-    END IF;
-    IF keys IS NOT NULL THEN
-        PERFORM dibs_arrive_1(ARRAY[made], ARRAY[queue]);
-    END IF;
-    IF options->'notify' IS DISTINCT FROM 'false' THEN
-        PERFORM dibs_wake_2(queue);
-    END IF;
-    RETURN job_id;
 END $$;
 
 -- As `ENDINGS` in tables/queries.py. The number is the `due` of a stalled job. Served by the indexes of the ids.
@@ -261,6 +140,7 @@ END $$;
 
 -- These two signatures never change: a second one would make calls ambiguous. A new option goes into `options`.
 -- A release that changes the behaviour adds a numbered function, to which installer.py redirects the public one.
+-- So the installed dibs_enqueue calls dibs_enqueue_call_3. The text below is the released one.
 CREATE FUNCTION dibs_enqueue(task text, arguments jsonb DEFAULT '{}', options jsonb DEFAULT '{}') RETURNS text
 LANGUAGE sql RETURN dibs_enqueue_call_1(task, arguments, options);
 

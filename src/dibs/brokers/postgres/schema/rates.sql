@@ -1,6 +1,6 @@
 -- Rates and pauses. pace_table.py calls these functions, and brokers/pacing.py has the formulas.
 
--- The keys that have recently started a job or were paused. A writer holds the key's lock; see dibs_try_keys_1.
+-- The keys that have recently started a job or were paused. A writer holds the key's lock; see dibs_await_keys_1.
 CREATE TABLE dibs_rates (
     noted_at     bigint NOT NULL,
     free_at_us   bigint NOT NULL,
@@ -39,7 +39,7 @@ BEGIN
     RETURN QUERY SELECT * FROM dibs_rates WHERE limit_key = ANY (wanted);
 END $$;
 
--- Takes the locks of dibs_try_keys_1, and waits for them.
+-- Locks these keys for the transaction, and waits for them. All keys share 1,024 locks.
 CREATE FUNCTION dibs_await_keys_1(wanted text[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     bucket integer;

@@ -1,5 +1,6 @@
 -- What dibs_enqueue calls; installer.py redirects it here. sql_calls.sql has the functions for keys and tags.
--- It differs from dibs_enqueue_call_2 only in that a call gets the limits of the workers of its own queue.
+-- It inserts the rows itself. dibs_enqueue_2 would nearly double the cost of a trigger, and at a stricter level than
+-- READ COMMITTED it would take a subtransaction for each row.
 CREATE FUNCTION dibs_enqueue_call_3(task text, arguments jsonb, options jsonb) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     now_ms bigint := floor(date_part('epoch', clock_timestamp()) * 1000);

@@ -83,54 +83,8 @@ EXCEPTION WHEN serialization_failure THEN
 END $$;
 
 -- Enqueues jobs with everything that belongs to them. It takes and returns JSON as text, which every driver can do.
--- A refusal is an answer and not an error, so the caller's transaction can continue.
-CREATE FUNCTION dibs_enqueue_1(request text) RETURNS text LANGUAGE plpgsql AS $$
-DECLARE
-    batch jsonb := request;
-    head jsonb := batch->'jobs'->0;
-    made bigint;
-    taken text[];
-BEGIN
-    IF batch->>'installation' <> dibs_installation_1() THEN
-        RETURN '{"is_elsewhere": true}';
-    END IF;
-    IF batch ? 'flows' THEN
-        taken := dibs_insert_flows_1(batch);
-    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        taken := dibs_insert_in_snapshot_1(batch);
-    ELSIF jsonb_array_length(batch->'jobs') = 1 AND jsonb_array_length(head) = 8 THEN
-        -- One plain job is the most common call. Simple statements take a quarter off the server's time for it.
-        INSERT INTO dibs_calls (id, enqueued, body, task, content_type)
-        VALUES (head->>0, (head->>1)::bigint, decode(head->>2, 'base64'), head->>6, head->>7)
-        ON CONFLICT (id) DO NOTHING RETURNING seq INTO made;
-        IF FOUND THEN
-            INSERT INTO dibs_states (seq, queue, priority, lane, keep, state)
-            VALUES (made, head->>3, (head->4)::integer, dibs_lane_1((head->4)::integer), (head->5)::bigint, 0);
-        ELSE
-            taken := ARRAY[head->>0];
-        END IF;
-    ELSE
-        taken := dibs_insert_1(batch);  -- without a subtransaction: over 64 of them slow the whole server down
-    END IF;
-    IF taken IS NOT NULL THEN
-        RETURN jsonb_build_object('taken', taken);
-    END IF;
-    IF batch->'queues' IS NOT NULL THEN
-        INSERT INTO dibs_queues (name) SELECT jsonb_array_elements_text(batch->'queues') ON CONFLICT DO NOTHING;
-    END IF;
-    IF batch->'bodies' IS NOT NULL THEN
-        INSERT INTO dibs_bodies (job, body)
-        SELECT apart->>0, decode(apart->>1, 'base64') FROM jsonb_array_elements(batch->'bodies') AS apart;
-    END IF;
-    IF batch->'tags' IS NOT NULL THEN
-        INSERT INTO dibs_tags (job, name, text)
-        SELECT tag->>0, tag->>1, decode(tag->>2, 'base64') FROM jsonb_array_elements(batch->'tags') AS tag;
-    END IF;
-    PERFORM dibs_wake_1(queue) FROM jsonb_array_elements_text(batch->'wake') AS queue;
-    RETURN '{}';
-END $$;
-
--- The same with dibs_wake_2, so that any number of queues takes few locks.
+-- A refusal is an answer and not an error, so the caller's transaction can continue. With dibs_wake_2, any number of
+-- queues takes few locks.
 CREATE FUNCTION dibs_enqueue_2(request text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     batch jsonb := request;
@@ -253,61 +207,6 @@ CREATE TYPE dibs_claimed_1 AS (
     enqueued bigint, unknown_since bigint, keep bigint, private smallint, task text, content_type text, headers text,
     properties text, error text, body bytea, seq bigint, returns integer
 );
-
--- Makes due jobs ready, and then claims at most `wanted`. The last row is not a job: its `id` is the new bookmark,
--- and its `priority` is 1 if any task is paused.
-CREATE FUNCTION dibs_claim_1(of_queue text, wanted integer, new_receipt bigint, now_ms bigint, bookmark text)
-RETURNS SETOF dibs_claimed_1 LANGUAGE plpgsql
-SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
-SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
-DECLARE
-    mark dibs_bookmark_1 := dibs_look_1(of_queue, bookmark::dibs_bookmark_1);
-    head dibs_head_1;
-    got integer;
-    last dibs_claimed_1;
-BEGIN
-    <<taking>>
-    BEGIN
-        EXIT taking WHEN mark.due > now_ms AND cardinality(mark.heads) = 0;
-        EXIT taking WHEN EXISTS (SELECT FROM dibs_queues WHERE name = of_queue AND paused = 1);
-        PERFORM FROM dibs_workers WHERE id = new_receipt >> 40 FOR KEY SHARE;  -- a recovery locks it FOR UPDATE
-        IF NOT FOUND THEN
-            RAISE no_data_found USING MESSAGE = 'this worker was taken for dead';
-        END IF;
-        IF mark.own IS NULL THEN  -- earlier writes of this transaction may have to be durable
-            bookmark := set_config('synchronous_commit', 'off', true);
-        END IF;
-        IF mark.due <= now_ms THEN
-            UPDATE dibs_states SET state = 0, xid = pg_current_xact_id() WHERE ctid = ANY (ARRAY(
-                SELECT ctid FROM dibs_states
-                WHERE state = 1 AND queue = of_queue AND due BETWEEN mark.due AND least(now_ms, 32503679999999)
-                ORDER BY due LIMIT greatest(wanted, 1000) FOR UPDATE SKIP LOCKED));
-            mark := dibs_look_1(of_queue, mark);
-        END IF;
-        FOREACH head IN ARRAY mark.heads LOOP
-            RETURN QUERY
-            WITH taken AS (
-                -- ARRAY runs its query once. With IN, the planner may repeat it and take too many.
-                UPDATE dibs_states SET state = 2, receipt = new_receipt, started = now_ms WHERE ctid = ANY (ARRAY(
-                    SELECT ctid FROM dibs_states
-                    WHERE state = 0 AND queue = of_queue AND lane = head.lane AND (xid, seq) >= (head.xid, head.seq)
-                    ORDER BY xid, seq LIMIT wanted FOR UPDATE SKIP LOCKED))
-                RETURNING seq, priority, due, keep, returns)
-            SELECT id, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_since, keep, private,
-                   task, content_type, headers, properties, error,
-                   CASE WHEN length(body) > 0 THEN body
-                        ELSE coalesce((SELECT apart.body FROM dibs_bodies AS apart WHERE job = id), body) END,
-                   taken.seq, returns
-            FROM taken, LATERAL (SELECT * FROM dibs_calls WHERE seq = taken.seq LIMIT 1) AS call;
-            GET DIAGNOSTICS got = ROW_COUNT;
-            wanted := wanted - got;
-            EXIT WHEN wanted = 0;
-        END LOOP;
-    END;
-    last.id := mark;
-    last.priority := (EXISTS (SELECT FROM dibs_pauses WHERE namespace >= ''))::integer;
-    RETURN NEXT last;
-END $$;
 
 -- Checks that all these jobs are held, or returns false and changes nothing. Each seq may come once. A job's new state
 -- is 4 or 5, or 0 to delete it, or NULL if the caller changes the job afterwards. `sums` has nine counters per queue.

@@ -89,27 +89,8 @@ RETURN coalesce(CASE WHEN its.boot = pg_postmaster_start_time() THEN pg_try_advi
 
 -- The workers that seem dead to this one, each with its last heartbeat. A new worker cannot know whether the others
 -- were cut off, so it allows them four leases.
-CREATE FUNCTION dibs_suspects_1(me bigint, judges_locks boolean, is_new boolean)
-RETURNS TABLE (suspect bigint, last_beat text) LANGUAGE plpgsql AS $$
-DECLARE
-    moment timestamptz := clock_timestamp();
-    mine dibs_sessions := dibs_session_1(me);
-    leases integer := CASE WHEN moment > mine.beat + mine.lease / 3 THEN NULL
-                           WHEN moment > mine.steady + mine.lease THEN 1 WHEN is_new THEN 4 END;
-    its dibs_sessions;
-BEGIN
-    FOR suspect IN SELECT id FROM dibs_workers WHERE id <> me LOOP
-        its := dibs_session_1(suspect);
-        last_beat := its.beat;
-        IF judges_locks AND dibs_is_unlocked_1(its)
-            OR moment > greatest(its.beat, pg_postmaster_start_time()) + its.lease * leases
-            OR its.worker IS NULL AND leases = 1 THEN
-            RETURN NEXT;
-        END IF;
-    END LOOP;
-END $$;
-
--- The same with constant work. The workers form a ring by their ids. Each checks those after it, until it has passed
+--
+-- The work is constant, because the workers form a ring by their ids. Each checks those after it, until it has passed
 -- `watchers` that judge at least as well as itself; NULL checks all. `grace` is how long a suspect may take to return.
 CREATE FUNCTION dibs_suspects_2(me bigint, judges_locks boolean, is_new boolean, watchers integer)
 RETURNS TABLE (suspect bigint, last_beat text, grace text) LANGUAGE plpgsql
