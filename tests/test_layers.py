@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from graphlib import CycleError, TopologicalSorter
+from pathlib import Path
 
 from tests.support.source_imports import FILES, MODULES, SOURCE, Import, all_imports, belongs_to
 
@@ -265,11 +266,30 @@ def test_no_file_imports_a_test_file() -> None:
     assert [path for path in files if statement.search(path.read_text())] == []
 
 
+def paths_in(page: Path) -> set[str]:
+    return set(re.findall(r"`([\w/]+(?:/|\.(?:py|sql|html|txt)))`", page.read_text()))
+
+
 def test_the_architecture_page_names_every_package_and_only_existing_files() -> None:
-    named = set(re.findall(r"`([\w/]+(?:/|\.py))`", (SOURCE.parent / "ARCHITECTURE.md").read_text()))
+    architecture, beside_code = SOURCE.parent / "ARCHITECTURE.md", sorted(SOURCE.rglob("*.md"))
     brokers = ("", "postgres", "rabbitmq", "sql", "sqlite")
     roots = [SOURCE / "dibs", *(SOURCE / "dibs/brokers" / name for name in brokers)]
     packages = {f"{path.parent.name}/" for root in roots for path in root.glob("*/__init__.py")}
+    named = {page: paths_in(page) for page in (architecture, *beside_code)}
+    all_named = set().union(*named.values())
 
-    assert {package for package in packages if not {package, f"brokers/{package}"} & named} == set()
-    assert [name for name in named if not any((root / name).exists() for root in [SOURCE.parent, *roots])] == []
+    def exists(name: str, page: Path) -> bool:
+        folders = [folder for folder in page.parents if folder.is_relative_to(SOURCE.parent)]
+        return any((root / name).exists() for root in (*folders, *roots))
+
+    assert {f"{path.parent.name}/" for path in SOURCE.glob("dibs/*/__init__.py")} - named[architecture] == set()
+    assert {package for package in packages if not {package, f"brokers/{package}"} & all_named} == set()
+    assert [(page, name) for page, names in named.items() for name in names if not exists(name, page)] == []
+
+
+def test_the_architecture_page_links_to_every_page_beside_the_code() -> None:
+    text = (SOURCE.parent / "ARCHITECTURE.md").read_text()
+    pages = [page.relative_to(SOURCE.parent).as_posix() for page in SOURCE.rglob("*.md")]
+
+    assert pages
+    assert [page for page in pages if f"]({page})" not in text] == []
