@@ -32,7 +32,7 @@ def _system(queue_type: str, name: str) -> System:
         durability=f"`task_acks_late`, `task_reject_on_worker_lost`, `confirm_publish`; {queue_type} queue, durable",
         configuration="the solo pool, threads for several slots, prefork beside a rival; no mingle, gossip or "
         "heartbeat events; a prefetch multiplier of 128, or 1 beside a rival",
-        backlog=20_000,
+        backlog=30_000,
         help_command=("celery", "--help"),
         environment={"BENCH_QUEUE_TYPE": queue_type},
         lacks={"enqueue.bulk": "has no bulk hand-over", **NO_ASYNC},

@@ -23,7 +23,7 @@ SYSTEMS = (
         worker=_worker,
         durability="`confirm_delivery=True`; classic queue, durable; acknowledged after the run, as always",
         configuration="`--processes EXECUTORS --threads SLOTS`; a prefetch of 128 in a drain",
-        backlog=35_000,
+        backlog=50_000,
         help_command=("dramatiq", "--help"),
         lacks={"enqueue.bulk": "has no bulk hand-over"},
     ),
