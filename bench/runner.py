@@ -29,8 +29,8 @@ from bench.servers import Servers
 from bench.system import System
 from bench.systems import SYSTEMS
 
-#: What a figure depends on, in the repository.
-_MEASURED = ("src", "bench")
+#: What a figure depends on, in the repository. A run rewrites the README, which must not keep it from going on.
+_MEASURED = ("src", "bench", ":(exclude)bench/README.md")
 #: The folders of an absolute path; a URL has none.
 _FOLDERS = re.compile(r"(?<![\w:/.-])/(?:[^\s/\"']+/)+")
 #: How the reason begins where a system was able to but did not.
