@@ -154,7 +154,7 @@ def _parser() -> argparse.ArgumentParser:
         "--docs",
         type=_docs,
         metavar="FOLDER",
-        help=f"write {PAGE} there, with picture, raw results and README's table",
+        help=f"write {PAGE} there, with picture and raw results; for docs/background, both READMEs too",
     )
     parser.add_argument("--folder", type=Path, default=ROOT / ".bench", help="for all that is set up (.bench)")
     parser.add_argument(

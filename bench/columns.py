@@ -2,26 +2,31 @@
 
 from __future__ import annotations
 
-from bench.figures import spread
 from bench.results import Results
 from bench.system import Kind, Store, System
 from bench.systems import SYSTEMS
 
-DRAIN, CPU = "Drain (jobs/s)", "Worker CPU, lone job (ms)"
+ENQUEUE, DRAIN, RECOVERY = "Enqueue/s", "Drain/s", "Recovery (s)"
+CPU = "Worker CPU, lone job (ms)"
 #: The kinds of systems that have rows, in their order.
 SHOWN = (Kind.DIBS, Kind.WEAKER, Kind.PEER)
 #: The columns of the tables that lead the page, with their metrics.
 SPEEDS = {
-    "Enqueue (jobs/s)": "enqueue.one",
+    ENQUEUE: "enqueue.one",
     DRAIN: "drain.executors",
     "Latency (ms)": "latency.p50",
     "Memory (MB)": "latency.memory",
-    "Recovery (s)": "redelivery.median",
+    RECOVERY: "redelivery.median",
 }
-#: Those of each store's second table.
-COSTS = {
+#: The columns of the two tables further down.
+WORKLOADS = {
+    "Bulk enqueue (jobs/s)": "enqueue.bulk",
+    "Enqueue of 100 KiB (jobs/s)": "enqueue.large",
+    "Worker startup (ms)": "latency.first",
     "Async time (s)": "waiting.seconds",
     "Async memory (MB)": "waiting.memory",
+}
+COSTS = {
     CPU: "latency.worker",
     "Worker CPU, 10 ms job (ms)": "cpu.worker",
     "Worker CPU, 100 ms job (ms)": "cpu.worker-long",
@@ -29,13 +34,7 @@ COSTS = {
     "Server CPU, 10 ms job (ms)": "cpu.server",
     "Server CPU, 100 ms job (ms)": "cpu.server-long",
 }
-COLUMNS = SPEEDS | COSTS
-#: The columns, and the figures that are shown only where dibs loses.
-FIGURES = COLUMNS | {
-    "Bulk enqueue (jobs/s)": "enqueue.bulk",
-    "Enqueue of 100 KiB (jobs/s)": "enqueue.large",
-    "Worker startup (ms)": "latency.first",
-}
+FIGURES = SPEEDS | WORKLOADS | COSTS
 MISSING = "–"
 
 
@@ -52,10 +51,22 @@ def ranking(results: Results, title: str, systems: list[System]) -> list[tuple[S
     return sorted(medians, key=lambda each: -each[1] if results.metrics[key].more_is_better else each[1])
 
 
-def cell(results: Results, title: str, system: System, *, with_range: bool = False) -> str:
-    """Return a figure as text. Without a value, that is the reading's note, such as "over 15 s"."""
+def cell(results: Results, title: str, system: System) -> str:
+    """Return a figure's median as text. Without a value, that is the reading's note, such as "over 15 s"."""
     figure = results.figure(FIGURES[title], system.name)
     if figure.median is None:
         return next(iter(figure.notes), MISSING)
-    number = spread(figure.values if with_range else [figure.median], results.metrics[FIGURES[title]].digits)
+    number = _number(results, title, figure.median)
     return f"{number}, lost jobs" if figure.lost else number
+
+
+def range_cell(results: Results, title: str, system: System) -> str:
+    """Return the lowest and the highest round of a figure as text."""
+    values = results.figure(FIGURES[title], system.name).values
+    if not values:
+        return MISSING
+    return f"{_number(results, title, min(values))} to {_number(results, title, max(values))}"
+
+
+def _number(results: Results, title: str, value: float) -> str:
+    return f"{value:,.{results.metrics[FIGURES[title]].digits}f}"

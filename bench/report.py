@@ -43,12 +43,6 @@ def target_rows(results: Results, targets: Sequence[Target]) -> list[list[str]]:
     return rows
 
 
-def speeds(results: Results) -> list[str]:
-    """Return a list item with the machine's speed in each round, if that was recorded."""
-    rounds = "; ".join(spread(each, 0) for each in results.speeds())
-    return [f"- Speed in each round, in million loop steps a second: {rounds}"] if rounds else []
-
-
 def losses(results: Results) -> Iterator[str]:
     """Say of each figure where another system on the same store does better than dibs."""
     for key, metric in results.metrics.items():
@@ -86,7 +80,12 @@ def _lines(results: Results) -> Iterator[str]:
     yield ""
     yield from _titled("What was compared")
     yield from _systems(results)
-    yield from (*(f"- {key}: {value}" for key, value in results.conditions.items()), *speeds(results), "")
+    yield from (*(f"- {key}: {value}" for key, value in results.conditions.items()), *_speeds(results), "")
+
+
+def _speeds(results: Results) -> Iterator[str]:
+    for number, speeds in enumerate(results.speeds(), start=1):
+        yield f"- In round {number}, a core ran an empty Python loop at {spread(speeds, 0)} million steps a second."
 
 
 def _section(results: Results, name: str, metrics: dict[str, Metric]) -> Iterator[str]:

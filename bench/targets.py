@@ -12,7 +12,7 @@ from bench.results import Results
 from bench.system import Store
 
 NOT_MEASURED = "not measured"
-LAST_RELEASE = "0.5.0"
+LAST_RELEASE = "0.6.0"
 _DIBS = {Store.SQLITE: "dibs", Store.POSTGRESQL: "dibs-postgresql", Store.RABBITMQ: "dibs-rabbitmq"}
 
 
@@ -68,10 +68,6 @@ GOALS = (
     _target(_POSTGRES, "Drain, one worker", "drain.slot", 1.25, other="graphile-worker"),
     _target(_POSTGRES, "Drain, two workers", "drain.executors", 0.8, other="graphile-worker"),
     _target(_POSTGRES, "Drain with `keep=0`", "drain.executors", 0.95, other=_DIBS[_POSTGRES], variant="-unkept"),
-    _target(_POSTGRES, "Worker CPU, 10 ms job", "cpu.worker", 0.75),
-    _target(_POSTGRES, "Server CPU, 10 ms job", "cpu.server", 0.75),
-    _target(_POSTGRES, "Worker startup", "latency.first", 0.75),
-    _target(Store.SQLITE, "Worker CPU, 10 ms job", "cpu.worker", 0.75),
 )
 #: The median of five rounds can be a fifth worse by chance, except for memory.
 _GUARDED = (
@@ -85,10 +81,9 @@ _GUARDED = (
     ("Worker CPU, 100 ms job", "cpu.worker-long", 1.25),
     ("Worker startup", "latency.first", 1.25),
 )
-GUARDS = tuple(
-    guard
-    for guard in (_target(store, *each) for store in _DIBS for each in _GUARDED)
-    if not any((goal.metric, goal.other) == (guard.metric, guard.other) for goal in GOALS)
+GUARDS = (
+    *(_target(store, *each) for store in _DIBS for each in _GUARDED),
+    _target(_POSTGRES, "Server CPU, 10 ms job", "cpu.server", 1.25),
 )
 TARGETS = GOALS + GUARDS
 

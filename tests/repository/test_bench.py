@@ -31,7 +31,7 @@ from bench.columns import FIGURES
 from bench.features import kinds
 from bench.figures import Figure, Metric, Reading, in_turn, percentile, spread
 from bench.job import RECORD, WARM_UP
-from bench.page import BEGIN, END, headline, markdown, replace_section
+from bench.page import BEGIN, END, headline, markdown, replace_section, verdicts
 from bench.picture import svg
 from bench.processes import Tree
 from bench.producer import prose
@@ -44,9 +44,9 @@ from bench.scenario import FULL, QUICK, is_asked, turns, why_not
 from bench.scenarios import SCENARIOS
 from bench.scenarios.drain import fill
 from bench.servers import Servers
-from bench.system import Load, Store
+from bench.system import Kind, Load, Store
 from bench.systems import SYSTEMS
-from bench.targets import TARGETS, Target
+from bench.targets import LAST_RELEASE, TARGETS, Target
 from tests.support.rabbit_node import Node
 from tests.support.waiting import until
 
@@ -190,6 +190,12 @@ def test_the_published_run_measures_all_figures_of_the_page_and_fits_into_90_min
     assert measured - {"latency.p99"} == {*FIGURES.values(), *(each.metric for each in TARGETS)}
     assert {name for each in TARGETS for name in (each.system, each.other)} <= {each.name for each in _QUEUES}
     assert Runner(_QUEUES, published, FULL, tmp_path, wanted=_PUBLISHED).expected_seconds() <= 90 * 60
+
+
+def test_the_published_run_has_no_release_but_the_last():
+    releases = {system.name.rpartition("-")[2] for system in _QUEUES if system.kind is Kind.RELEASE}
+
+    assert releases == {LAST_RELEASE}
 
 
 def test_single_parts_of_the_drain_can_be_named() -> None:
@@ -348,24 +354,24 @@ def test_figures_are_compared_round_by_round():
     found = Results()
     for own, other in ((100.0, 100.0), (50.0, 100.0), (30.0, 10.0), (90.0, None)):
         found.add("enqueue.one", "dibs", Reading(own))
-        found.add("enqueue.one", "dibs-0.5.0", Reading(other))
+        found.add("enqueue.one", "dibs-0.6.0", Reading(other))
 
     assert target_rows(found, TARGETS) == [
-        ["SQLite", "Enqueue", "dibs-0.5.0", "at least 0.8", "reached", "1.00 (0.50 to 3.00)"]
+        ["SQLite", "Enqueue", "dibs-0.6.0", "at least 0.8", "reached", "1.00 (0.50 to 3.00)"]
     ]
 
 
 def test_a_limit_is_missed_by_what_lies_above_it():
-    found = results("latency.p50", **{"dibs": 1.2, "dibs-0.5.0": 1, "dibs-rabbitmq": 1.3, "dibs-rabbitmq-0.5.0": 1})
+    found = results("latency.p50", **{"dibs": 1.2, "dibs-0.6.0": 1, "dibs-rabbitmq": 1.3, "dibs-rabbitmq-0.6.0": 1})
 
-    verdicts = [target(store, "Latency").verdict(found) for store in (Store.SQLITE, Store.RABBITMQ, Store.POSTGRESQL)]
+    said = [target(store, "Latency").verdict(found) for store in (Store.SQLITE, Store.RABBITMQ, Store.POSTGRESQL)]
 
-    assert verdicts == ["reached", "missed", "not measured"]
+    assert said == ["reached", "missed", "not measured"]
 
 
 def test_a_target_is_missed_by_lost_jobs_and_by_rounds_without_a_figure():
     def verdict(*readings, reason=""):
-        found = Results(figures={PUBLISHED_DRAIN: {"dibs": Figure(list(readings)), "dibs-0.5.0": figure(1, 1, 1)}})
+        found = Results(figures={PUBLISHED_DRAIN: {"dibs": Figure(list(readings)), "dibs-0.6.0": figure(1, 1, 1)}})
         if reason:
             found.excuse(PUBLISHED_DRAIN, "dibs", reason)
         return target(Store.SQLITE, "Drain").verdict(found)
@@ -377,18 +383,27 @@ def test_a_target_is_missed_by_lost_jobs_and_by_rounds_without_a_figure():
     assert verdict(good, good, reason="failed: it did not start") == "missed: no figure in 1 of 3 rounds"
 
 
-def test_the_page_has_each_range_and_the_speed_of_each_round_and_drops_no_slow_one():
+def test_the_page_has_medians_before_ranges_and_drops_no_slow_round():
     found = Results(metrics={PUBLISHED_DRAIN: RATE}, versions={"dibs": {}, "huey": {}})
     for own, other, steps in (900, 90, 40), (300, 30, 12), (800, 80, 38):
         found.add(PUBLISHED_DRAIN, "dibs", Reading(own, speed=steps))
         found.add(PUBLISHED_DRAIN, "huey", Reading(other, speed=steps + 2))
 
-    lines = markdown(found).splitlines()
+    page = markdown(found)
 
-    assert "| dibs | yes | 800 (300 to 900) |" in lines
-    assert [line.partition(": ")[2] for line in lines if "Speed" in line] == [
-        "41 (40 to 42); 13 (12 to 14); 39 (38 to 40)"
-    ]
+    assert page.index("| dibs | yes | 800 |") < page.index("| **dibs** | 300 to 900 |")
+    assert "at 39 million steps a second. During the run, that varied from 12 to 42 million." in page
+    assert "In round 2, a core ran an empty Python loop at 13 (12 to 14) million steps a second." in text(found)
+
+
+def test_the_verdicts_name_the_systems_that_the_run_lacks():
+    found = results(PUBLISHED_DRAIN, **{"dibs": 1.0, "dibs-0.6.0": 2.0})
+
+    table, lacking = verdicts(found).split("\n\n")
+
+    assert table.splitlines()[2:] == ["| SQLite | Drain | dibs-0.6.0 | at least 0.8 | missed | 0.50 |"]
+    assert "`dibs-rabbitmq-0.6.0`" in lacking
+    assert verdicts(Results()).startswith("The published run lacks comparisons with `graphile-worker`, ")
 
 
 def test_the_report_says_where_dibs_loses() -> None:
@@ -467,28 +482,48 @@ def test_the_page_shows_each_queue_with_dibs_first_and_where_it_loses() -> None:
     lines = [line for line in markdown(found).splitlines() if line.startswith(("| ", "- "))]
 
     assert lines == [
-        "| Queue | Keeps results | Drain (jobs/s) | Recovery (s) |",
+        "| Queue | Results | Drain/s | Recovery |",
         "| dibs | yes | 1 | – |",
         "| huey | yes | 3 | over 15 s |",
-        "| Broker | Figure | Better than dibs | dibs |",
-        "| SQLite | Drain (jobs/s) | huey 3 | 1 |",
+        "| Queue | Drain/s |",
+        "| **dibs** | 1 to 1 |",
+        "| huey | 3 to 3 |",
+        "| Figure | SQLite |",
+        "| Drain/s | 1 vs huey 3 (1) |",
     ]
 
 
-def test_the_page_leads_with_one_short_table_for_each_broker():
+def test_the_page_leads_with_one_table_of_medians_for_each_store():
     lead, _ = markdown(load(ROOT / "docs" / "background" / "benchmarks.json")).split("## Hardware")
 
-    header = (
-        "| Queue | Keeps results | Enqueue (jobs/s) | Drain (jobs/s) | Latency (ms) | Memory (MB) | Recovery (s) |"
-    )
+    header = "| Queue | Results | Enqueue/s | Drain/s | Latency | Memory | Recovery |"
     assert [line for line in lead.splitlines() if line.startswith(("#", "| Queue"))] == [
         *("## SQLite", header),
         *("## PostgreSQL", header),
         *("## RabbitMQ", header),
+        *("## Other queues on Redis", header),
     ]
+    assert [line for line in lead.splitlines() if line.startswith("|") and " to " in line] == []
 
 
-def test_the_page_names_every_better_queue_on_the_same_store_on_redis_and_on_node() -> None:
+def test_a_median_in_the_first_tables_has_its_unit():
+    assert "| dibs | yes | 40 MB |" in markdown(results("latency.memory", dibs=40.0)).splitlines()
+
+
+@pytest.mark.parametrize("title", FIGURES)
+def test_each_figure_in_which_dibs_can_lose_is_in_a_table_and_in_the_method(title):
+    name = title.partition(" (")[0].partition(",")[0].removesuffix("/s")
+    method = (ROOT / "docs" / "background" / "benchmarks.md").read_text().partition("## Method")[2]
+    terms = [row.split("|")[1].strip() for row in method.partition("\n## ")[0].splitlines() if row.startswith("|")]
+
+    tables, lost = markdown(results(FIGURES[title], dibs=1.0, huey=777.0)).split("## Where dibs loses")
+
+    assert f"| {title} | 1 vs huey 777 (1) |" in lost
+    assert "| 777 " in tables
+    assert name in ", ".join(terms).split(", ")
+
+
+def test_the_page_counts_the_better_queues_on_the_same_store_on_redis_and_on_node() -> None:
     found = results(
         PUBLISHED_DRAIN,
         dibs=2.0,
@@ -499,28 +534,31 @@ def test_the_page_names_every_better_queue_on_the_same_store_on_redis_and_on_nod
         **{"graphile-worker": 5.0, "dibs-0.3.0": 9.0},
     )
 
-    assert "| SQLite | Drain (jobs/s) | graphile-worker 5; rq 4; huey 3 | 2 |" in markdown(found).splitlines()
+    assert "| Drain/s | 2 vs graphile-worker 5 (3) |" in markdown(found).splitlines()
     assert "0.3.0" not in markdown(found)
 
 
-def test_the_page_says_why_a_figure_is_missing() -> None:
+def test_the_page_says_why_a_queue_has_no_recovery() -> None:
     found = results(dibs=2.0, huey=1.0)
-    found.excuse("waiting.seconds", "huey", "has no async jobs")
+    found.excuse("redelivery.median", "huey", "loses a killed worker's job")
     found.excuse("enqueue.bulk", "huey", "has no bulk hand-over")
 
-    assert [line for line in markdown(found).splitlines() if line.startswith("- ")] == ["- huey has no async jobs."]
+    notes = [line for line in markdown(found).splitlines() if line.startswith("- ")]
+
+    assert notes == ["- huey loses a killed worker's job."]
 
 
-def test_the_headline_compares_with_the_fastest_queue_and_the_fastest_in_python() -> None:
-    found = results(
-        PUBLISHED_DRAIN, pgqueuer=3.0, procrastinate=1.0, **{"dibs-postgresql": 4.0, "graphile-worker": 5.0}
-    )
+def test_the_headline_has_the_enqueue_and_the_drain_each_beside_the_fastest_queue_on_that_broker() -> None:
+    found = results(PUBLISHED_DRAIN, pgqueuer=3.0, rq=9.0, **{"dibs-postgresql": 4.0, "graphile-worker": 5.0})
+    found.metrics["enqueue.one"] = RATE
+    for name, rate in ("dibs-postgresql", 30.0), ("pgqueuer", 20.0), ("graphile-worker", 10.0), ("rq", 90.0):
+        found.add("enqueue.one", name, Reading(rate))
 
-    assert headline(found).splitlines()[2:] == ["| PostgreSQL | 4 | graphile-worker (Node.js) 5; pgqueuer 3 |"]
+    assert headline(found).splitlines()[2:] == ["| PostgreSQL | 30 | pgqueuer 20 | 4 | graphile-worker (Node.js) 5 |"]
 
 
 def test_columns_line_up_on_a_terminal() -> None:
-    lines = text(results(PUBLISHED_DRAIN, **{"dibs": 1000.0, "dibs-0.5.0": 500.0})).splitlines()
+    lines = text(results(PUBLISHED_DRAIN, **{"dibs": 1000.0, "dibs-0.6.0": 500.0})).splitlines()
 
     [header] = [line for line in lines if line.startswith("Broker")]
     [row] = [line for line in lines if "at least" in line]
@@ -550,6 +588,12 @@ def test_the_readme_shows_the_same_results() -> None:
     published = load(ROOT / "docs" / "background" / "benchmarks.json")
 
     assert f"{BEGIN}\n\n{headline(published)}\n\n{END}" in (ROOT / "README.md").read_text()
+
+
+def test_the_readme_of_the_bench_shows_the_verdicts_of_the_same_results():
+    published = load(ROOT / "docs" / "background" / "benchmarks.json")
+
+    assert f"{BEGIN}\n\n{verdicts(published)}\n\n{END}" in (ROOT / "bench" / "README.md").read_text()
 
 
 def test_the_picture_is_well_formed_and_draws_the_best_first() -> None:
@@ -803,6 +847,20 @@ def test_figures_of_another_commit_are_not_mixed_in(tmp_path: Path) -> None:
     assert ran.returncode == 2
     assert "The results are of dibs at 0123abc" in ran.stderr
     assert "Leave out --go-on" in ran.stderr
+
+
+def test_a_rewritten_readme_is_the_same_code(tmp_path, monkeypatch):
+    monkeypatch.setattr("bench.runner.ROOT", tmp_path)
+    (tmp_path / "bench").mkdir()
+    (tmp_path / "bench" / "job.py").touch()
+    git = ["git", "-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=false"]
+    for words in ("init", "add .", "commit -m first"):
+        subprocess.run([*git, *words.split()], cwd=tmp_path, capture_output=True, check=True)
+    before = _commit()
+
+    (tmp_path / "bench" / "README.md").write_text("new verdicts")
+
+    assert _commit() == before != "no checkout"
 
 
 def test_other_changes_are_other_code(monkeypatch: pytest.MonkeyPatch) -> None:
