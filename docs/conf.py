@@ -22,11 +22,10 @@ def setup(app):
 
 
 def _add_navigation(_app, name, source):
-    """Build the sidebar from the headings and links of the index."""
-    if name == "index":
-        for section in source[0].split("\n## ")[1:]:
-            pages = "\n".join(re.findall(r"\]\(([\w./-]+)\.md\)", section))
-            source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {section.splitlines()[0]}\n\n{pages}\n```\n"
+    """Build the sidebar from the lists of the index pages. The theme folds each index below the first."""
+    if name.rpartition("/")[2] == "index":
+        pages = "\n".join(re.findall(r"(?m)^- \[.+?\]\(([\w./-]+)\.md\)", source[0]))
+        source[0] += f"\n```{{toctree}}\n:hidden:\n\n{pages}\n```\n"
 
 
 def _attach_outside_pages(_app, name, source):

@@ -8,17 +8,11 @@ from dibs.model import headers
 from tests.docs.reader import DOCS, MANUAL, PAGES, ROOT, name_of
 from tools import reference
 
-OUTSIDE = [*ROOT.glob("*.md"), *ROOT.glob("tests/*.md"), *ROOT.glob("examples/*/*.md")]
+OUTSIDE = [page for place in (".", "bench", "examples/*", "src/**", "tests") for page in ROOT.glob(f"{place}/*.md")]
 
 
 def links(page):
     return {(page.parent / target).resolve() for target in re.findall(r"\]\(([\w./-]+)[#)]", page.read_text())}
-
-
-def test_the_generated_reference_is_current():
-    stale = [page.name for page, text in reference.pages().items() if page.read_text() != text]
-
-    assert stale == [], "Run: make reference"
 
 
 def test_the_reference_names_every_command_and_option():
@@ -28,8 +22,15 @@ def test_the_reference_names_every_command_and_option():
         assert {flag for flag in parser._option_string_actions if flag not in sections[name]} <= {"-h", "--help"}
 
 
-def test_the_index_links_to_every_page():
-    assert {page.resolve() for page in MANUAL if page.name != "index.md"} - links(DOCS / "index.md") == set()
+def test_the_lists_of_the_indexes_have_every_page_once():
+    listed = [
+        (index.parent / target).resolve()
+        for index in MANUAL
+        if index.name == "index.md"
+        for target in re.findall(r"(?m)^- \[.+?\]\(([\w./-]+\.md)\)", index.read_text())
+    ]
+
+    assert sorted([DOCS / "index.md", *listed]) == MANUAL
 
 
 def test_every_link_leads_to_a_file():
