@@ -6,6 +6,7 @@
 - `<!-- not run: why -->` above a `python` block only checks its syntax.
 - `<!-- run -->` above a `console` block runs its commands; `<!-- run: exit 9 -->` expects that exit code.
   A `dibs worker` without `--burst` keeps running until the end of the page, and an `export` lasts as long.
+  With the comment `# restart …`, it first stops the earlier workers.
 - Each line that is shown below a command must be in its output. `…` matches anything, and so does a word with a digit
   or a slash (a time, an id, a path).
 """
@@ -93,6 +94,8 @@ class Reader:
                     code = int(block.mark.partition("exit ")[2] or 0)
                     for command, shown in block.commands:
                         if command.startswith("dibs worker ") and "--burst" not in command:
+                            if "# restart" in command:
+                                workers.close()
                             logs[workers.enter_context(self._start(command)).wait_ready()] = shown
                         elif named := re.match(r"export (\w+)=", command):
                             self.environment[named[1]] = self.run("bash", "-c", f'{command}; echo -n "${named[1]}"')

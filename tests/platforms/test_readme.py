@@ -25,6 +25,17 @@ def nightly_report() -> None: ...
 @app.task(unique="customer_id", limit=Limit("crm", running=2))
 def sync(customer_id: int) -> None: ...
 """
+EXPORT = """
+import asyncio
+from dibs import Checkpoint
+
+@app.task
+async def export(pages: int, *, done: Checkpoint[int] = Checkpoint(0)) -> None:
+    for page in range(done.value, pages):
+        print("exporting page", page)
+        await asyncio.sleep(1)
+        done.save(page + 1)
+"""
 MANAGE = """
 import os, sys
 from django.core.management import execute_from_command_line
@@ -65,10 +76,26 @@ def test_the_first_job_runs_with_the_defaults(project):
     assert not re.search("WARNING|ERROR|Traceback", worker.output)
 
 
-def test_the_export_continues_with_the_next_page_after_ctrl_c(project):
+def test_the_book_continues_with_the_next_chapter_after_ctrl_c(project):
     project.write("tasks.py", ALL_TASKS)
     start = command("dibs worker tasks").split()
-    project.paste(command('python -c "from tasks import export'))
+    project.paste(command('python -c "from tasks import book'))
+    first = project.start(*start)
+    first.wait_for("paying for chapter 2")
+
+    first.press_ctrl_c()
+    assert first.wait() == 0
+    second = project.start(*start)
+
+    chapters = [str(chapter) for chapter in range(1, 11)]
+    assert re.findall(r"Chapter (\d+)", project.paste(command("dibs job novel"))) == chapters
+    assert re.findall(r"paying for chapter (\d+)", first.output + second.output) == chapters
+
+
+def test_a_job_continues_at_its_checkpoint_after_ctrl_c(project):
+    project.write("tasks.py", FILES["tasks.py"] + EXPORT)
+    start = command("dibs worker tasks").split()
+    project.run("python", "-c", "from tasks import export; export.enqueue(20)")
     first = project.start(*start)
     first.wait_for("exporting page 1")
 
