@@ -64,7 +64,7 @@ help:
 demo: $(VENV)/.installed ## Run jobs on three workers and kill one
 	$(BIN)/dibs demo
 
-quick: $(VENV)/.installed-dev ## Run the part of `make test` that needs no server
+quick: $(VENV)/.installed-dev ## Run the part of `make test` that needs no server, or such tests of a path in ARGS
 	$(PYTEST) $(QUICK) $(ARGS)
 
 test: servers ## Test on SQLite, PostgreSQL and RabbitMQ: a few minutes, without root
@@ -201,8 +201,8 @@ dist: $(VENV)/.installed-dev # Build the source distribution and the wheel into 
 	rm -rf dist
 	$(BIN)/python -m tools.dist dist $(addprefix --repository ,$(REPOSITORY))
 
-reference: $(VENV)/.installed-dev # Regenerate the reference pages from docstrings, help texts and metrics
-	$(BIN)/python -m tools.reference
+reference: $(VENV)/.installed-dev ## Write the generated files: reference pages, public names and SQL fingerprints
+	$(BIN)/python -m tools.generate
 
 bench: servers ## Benchmark dibs and other queues, and write the benchmarks page (90 minutes)
 	$(BIN)/python -m bench $(if $(ARGS),$(ARGS),--docs docs/background)

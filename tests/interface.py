@@ -1,4 +1,4 @@
-"""Lists the public interface, one fact a line: `python -m tests.interface > tests/interface.txt`.
+"""Lists the public interface, one fact a line. `make reference` writes the lines to `interface.txt`.
 
 An addition adds lines, and changes none except to give a parameter a default.
 Each released version runs this file too.

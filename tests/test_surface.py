@@ -17,6 +17,7 @@ import dibs
 from dibs import errors
 from dibs.model.message import Delivery
 from tests.interface import PUBLIC_NAMES, interface
+from tools import reference
 
 DOCS = Path(__file__).parent.parent / "docs" / "reference"
 #: What a program that only imports dibs must not pay for.
@@ -55,9 +56,13 @@ def test_the_interface_is_the_listed_one() -> None:
     found = set(interface())
 
     assert listed - found == set(), "Programs that were written for an earlier version need these."
-    assert found - listed == set(), (
-        "If these are meant to be permanent: python -m tests.interface > tests/interface.txt"
-    )
+    assert found - listed == set(), "If these are meant to be permanent, run: make reference"
+
+
+def test_the_generated_reference_is_current() -> None:
+    stale = [page.name for page, text in reference.pages().items() if page.read_text() != text]
+
+    assert stale == [], "Run: make reference"
 
 
 def test_all_lists_exactly_what_is_there_in_order() -> None:

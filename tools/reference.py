@@ -1,4 +1,4 @@
-"""Generates the reference pages as plain Markdown: `make reference`.
+"""Generates the reference pages as plain Markdown, which `tools.generate` writes.
 
 Signatures come from the source and options from the parser's actions, because `inspect` and `argparse` format them
 differently in each version of Python.
@@ -459,8 +459,3 @@ def _row(*cells):
 
 def _code(text, language="text"):
     return f"```{language}\n{text}\n```"
-
-
-if __name__ == "__main__":
-    for path, text in pages().items():
-        path.write_text(text)

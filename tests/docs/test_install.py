@@ -58,7 +58,7 @@ def test_the_help_of_an_installed_dibs_leads_to_the_whole_manual(clone, environm
 
     [folder] = environment.glob("lib/*/site-packages/dibs/.agents/skills/dibs")
     assert (index, skill) == (folder / "index.md", folder / "SKILL.md")
-    assert sorted(folder.rglob("*.md")) == [folder / page.relative_to(DOCS) for page in MANUAL]
+    assert sorted(folder.parents[2].rglob("*.md")) == [folder / page.relative_to(DOCS) for page in MANUAL]
 
 
 def test_every_example_of_the_readme_runs_where_its_first_commands_leave_the_reader(clone):

@@ -1,4 +1,4 @@
-"""The first change of CONTRIBUTING.md, made in a copy of the repository."""
+"""The steps of CONTRIBUTING.md, in a copy of the repository and without an active environment."""
 
 import os
 import re
@@ -6,17 +6,23 @@ import shutil
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.workers import ROOT
 
 STEPS = (ROOT / "CONTRIBUTING.md").read_text().partition("## A first change")[2].partition("\n## ")[0]
 
 
-def test_the_first_change_fails_before_its_fix_and_passes_after_it(tmp_path):
-    for folder in ("src", "tests", "tools"):
+@pytest.fixture(autouse=True)
+def copy(tmp_path):
+    for folder in ("src", "tests", "tools", "docs/reference"):
         shutil.copytree(ROOT / folder, tmp_path / folder)
     for file in ("Makefile", "pyproject.toml"):
         shutil.copy(ROOT / file, tmp_path)
     (tmp_path / ".venv").symlink_to(sys.prefix)
+
+
+def test_the_first_change_fails_before_its_fix_and_passes_after_it(tmp_path):
     test, above, case = re.search(
         r"(?s)In `(\S+)`, add a case below the one for `(\S+)`.*?text\s+(.*?\n)", STEPS
     ).groups()
@@ -30,6 +36,26 @@ def test_the_first_change_fails_before_its_fix_and_passes_after_it(tmp_path):
 
     assert "\n1 failed in " in without_fix
     assert "\n1 passed in " in with_fix
+
+
+def test_make_reference_writes_each_generated_file(tmp_path):
+    names = "docs/reference/api.md", "tests/interface.txt", "tests/brokers/postgres/fingerprints.txt"
+    for name in names:
+        (tmp_path / name).write_text("")
+
+    run("make reference", tmp_path)
+
+    assert [name for name in names if (tmp_path / name).read_text() != (ROOT / name).read_text()] == []
+
+
+def test_make_reference_keeps_the_line_of_a_changed_function(tmp_path):
+    name = "tests/brokers/postgres/fingerprints.txt"
+    insert(tmp_path / "src/dibs/brokers/postgres/schema/older.sql", "FUNCTION dibs_claim_1[(]", "more text, ")
+
+    output = run("make reference 2>&1", tmp_path)
+
+    assert "would lose these lines:\n  dibs_claim_1 " in output
+    assert (tmp_path / name).read_text() == (ROOT / name).read_text()
 
 
 def insert(path, after, text):

@@ -1,7 +1,6 @@
 """Lists each object of PostgreSQL's schema with a hash of its SQL. Comments and layout do not count.
 
-After an addition: `python -m tests.brokers.postgres.fingerprints > tests/brokers/postgres/fingerprints.txt`.
-That must only add lines.
+After an addition, `make reference` writes the lines to `fingerprints.txt`.
 """
 
 import hashlib
@@ -19,7 +18,3 @@ def fingerprint(sql):
 
 def fingerprints():
     return sorted(f"{name} {fingerprint(';'.join(parts))}" for name, parts in installer.objects().items())
-
-
-if __name__ == "__main__":
-    print(*fingerprints(), sep="\n")
