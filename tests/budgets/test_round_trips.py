@@ -105,6 +105,7 @@ def test_concurrent_unique_enqueues_share_the_three_round_trips_of_one(app, prox
     assert (len({job.id for job in jobs}), alone, together) == (REQUESTS, 3, 3)
 
 
+@pytest.mark.postgres
 def test_a_first_enqueue_with_tls_and_a_password_takes_ten_round_trips():
     with PostgresNode() as node, node.role("SUPERUSER") as login, Proxy(node.port) as proxy:
         key, certificate = node.directory / "key.pem", node.directory / "certificate.pem"

@@ -333,6 +333,7 @@ def assert_all_gone(stage: Stage, worker: Worker, *, dead_letters: int = 0, is_r
     assert dead(stage) == dead_letters
 
 
+@pytest.mark.rabbitmq
 def test_a_server_without_streams_does_all_but_the_ledger_and_a_worker_says_so_once(
     make_stage: Callable[[str], Stage], tmp_path: Path
 ) -> None:

@@ -40,6 +40,8 @@ def of_pgbouncer(_):
         return names_in((bouncer.directory / "pgbouncer.ini").read_text())
 
 
+@pytest.mark.postgres
+@pytest.mark.rabbitmq
 @pytest.mark.parametrize("read", [of_rabbitmq, of_postgresql, of_pgbouncer])
 def test_each_setting_is_documented(read, tmp_path):
     section = (ROOT / "tests/README.md").read_text().partition("### Settings that only serve the tests")[2]
@@ -53,6 +55,7 @@ def test_each_setting_is_documented(read, tmp_path):
     assert settings - named == set()
 
 
+@pytest.mark.rabbitmq
 def test_the_guide_to_rabbitmq_has_the_advanced_configuration_of_the_tests(tmp_path):
     with rabbit_node.Node(tmp_path) as node:
         node._write_files()

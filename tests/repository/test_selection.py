@@ -101,6 +101,18 @@ def test_files_without_rabbitmq_run_last(tmp_path):
     assert sorted(names[-3:]) == ["alone", "count[sqlite]", "part"]
 
 
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [
+        ("worker", {"command", "part"}),
+        ("app/test_long.py", {"long"}),
+        ("conformance/test_library.py::test_each", {"each[memory]", "each[sqlite]"}),
+    ],
+)
+def test_make_quick_runs_all_tests_of_a_path_that_need_no_server(tmp_path, path, expected):
+    assert set(re.findall(r"::test_(\S+)", collect(tmp_path, "--suite=quick", f"tests/{path}"))) == expected
+
+
 def test_a_target_without_the_named_test_says_which_one_runs_it(tmp_path):
     assert "make test-all" in collect(tmp_path, "--suite=quick", "-k", "test_command")
 
@@ -203,6 +215,11 @@ def test_make_test_has_all_features_the_readme_and_a_kill_on_each_broker(tests):
 
     for part in ("tests/features/", "examples_of_the_readme", *kills):
         assert {suite in SHORT for name, suite, _ in tests if part in name} == {True}, part
+
+
+def test_make_check_compares_the_generated_files(tests):
+    for part in ("generated_reference_is_current", "interface_is_the_listed_one", "schema_is_the_listed_one"):
+        assert {suite for name, suite, _ in tests if part in name} == {"quick"}, part
 
 
 def test_each_line_of_the_nightly_list_names_a_test(listing):

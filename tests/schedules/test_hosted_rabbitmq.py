@@ -17,6 +17,8 @@ from tests.tools.doctor.looking import found, look
 
 MINUTELY = Every(minutes=1)
 
+pytestmark = pytest.mark.rabbitmq
+
 
 @pytest.fixture(scope="module")
 def hosted(tmp_path_factory):

@@ -1,7 +1,7 @@
 """A pytest plugin that puts each test into one suite, by its folder and its fixtures.
 
 `make test` runs the suites "quick" and "servers", and `make test-system` the suite "system". `tests/nightly.txt`
-lists the tests for which the gate has no time.
+lists the tests for which the gate has no time. With a path, "quick" alone selects all its tests that need no server.
 """
 
 import functools
@@ -40,7 +40,7 @@ def pytest_addoption(parser):
 def pytest_ignore_collect(collection_path, config):
     """Skip the files that cannot have a wanted test, because every process collects for itself."""
     wanted = _wanted_suites(config)
-    if not wanted:
+    if not wanted or _is_quick_by_path(config):
         return None
     if collection_path.is_dir():
         return _name_of(collection_path) in _SEPARATE_FOLDERS or None
@@ -51,7 +51,8 @@ def pytest_ignore_collect(collection_path, config):
 def pytest_collection_modifyitems(config, items):
     suites, wanted, others = _wanted_suites(config), [], []
     for item in items:
-        (wanted if not suites or suite_of(item) in suites else others).append(item)
+        is_wanted = not _servers_of(item) if _is_quick_by_path(config) else not suites or suite_of(item) in suites
+        (wanted if is_wanted else others).append(item)
     for item in wanted:
         for name in _servers_of(item):
             item.add_marker(name)
@@ -110,6 +111,10 @@ def lines_for(item):
 def _wanted_suites(config):
     named = set(config.getoption("suite"))
     return _ALL_SUITES if "all" in named else named
+
+
+def _is_quick_by_path(config):
+    return config.getoption("suite") == ["quick"] and config.args_source == pytest.Config.ArgsSource.ARGS
 
 
 def _suites_in(folder):

@@ -58,6 +58,7 @@ def test_the_name_of_a_host_or_folder_does_not_decide_the_error(name):
     assert (type(by_name), type(by_folder)) == (BrokerUnavailable, BrokerUnavailable)
 
 
+@pytest.mark.postgres
 @pytest.mark.parametrize("language", ["C", "de"])
 def test_the_language_of_the_server_does_not_decide_the_error(language, monkeypatch):
     monkeypatch.setenv("LANGUAGE", language)
