@@ -1,4 +1,4 @@
-# The gate for every change, and the README's test command as a stranger runs it.
+# The gate for every change, the tests for which it has no time, and the README's test command as a stranger runs it.
 name: Gate
 
 on:
@@ -13,6 +13,10 @@ jobs:
   gate:
     runs-on: ubuntu-latest
     timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [.ci/run, make test-rest]
     # The tests install Debian's packages, and some mount file systems.
     container:
       image: python:3.15-bookworm
@@ -34,7 +38,7 @@ jobs:
           node-version: "26"
 
       - name: Test
-        run: .ci/run
+        run: ${{ matrix.command }}
 
   without-root:
     runs-on: ubuntu-24.04

@@ -1,4 +1,4 @@
-"""What a worker holds on RabbitMQ when channel, connection or server goes away: held again, settled once."""
+"""If a channel, a connection or RabbitMQ itself fails, a worker regains its jobs and settles each once."""
 
 from __future__ import annotations
 
@@ -77,12 +77,12 @@ def wait_until_held_again(consumer: Consumer) -> None:
 
 
 def has_none_left(world: RabbitWorld) -> bool:
-    """Tell whether nothing is left in queue "a". Whoever held it has closed, and so has given back what it had."""
+    """Tell whether queue "a" is empty. Its consumers have closed, so their unsettled jobs are back in it."""
     return receive_nothing(world.open().consume(["a"], limit=1))
 
 
 @pytest.mark.parametrize("how", [by_channel, by_connection])
-def test_what_is_held_when_it_is_lost_is_held_again_and_settled(
+def test_held_jobs_are_held_again_after_a_reconnect_and_can_be_settled(
     world: RabbitWorld, rabbit_node: Node, how: Loss
 ) -> None:
     broker = world.open()
@@ -101,7 +101,7 @@ def test_what_is_held_when_it_is_lost_is_held_again_and_settled(
 
 
 @pytest.mark.parametrize("how", [by_channel, by_server])
-def test_what_is_settled_while_it_is_lost_is_settled_when_it_comes_back(
+def test_outcomes_from_an_outage_are_stored_when_their_jobs_are_redelivered(
     world: RabbitWorld, rabbit_node: Node, how: Loss
 ) -> None:
     broker = world.open()
@@ -133,7 +133,7 @@ def test_what_is_settled_while_it_is_lost_is_settled_when_it_comes_back(
     assert [letter.message.body for letter in broker.dead("a", limit=9)] == [b"dead"]
 
 
-def test_an_acknowledgement_that_never_arrived_is_made_good(world, rabbit_node, monkeypatch):
+def test_a_lost_acknowledgement_is_repeated_without_a_second_run(world, rabbit_node, monkeypatch):
     monkeypatch.setattr(
         "dibs.brokers.rabbitmq.queues.consumer.outcomes._LOGIN_TIMEOUT", 0
     )  # the silence stops a login too
@@ -158,7 +158,7 @@ def test_an_acknowledgement_that_never_arrived_is_made_good(world, rabbit_node, 
     assert has_none_left(world)
 
 
-def test_the_leader_is_told_what_is_lost_and_what_came_back(world: RabbitWorld) -> None:
+def test_the_consumer_reports_a_job_as_lost_until_it_is_redelivered(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
@@ -174,7 +174,7 @@ def test_the_leader_is_told_what_is_lost_and_what_came_back(world: RabbitWorld) 
     consumer.settle([(held, Done())])
 
 
-def test_what_comes_back_to_another_one_is_run_there_and_the_losers_outcome_harms_nobody(
+def test_a_late_outcome_is_dropped_if_another_worker_has_received_the_job(
     world: RabbitWorld, rabbit_node: Node
 ) -> None:
     broker = world.open()
@@ -199,7 +199,7 @@ def test_what_comes_back_to_another_one_is_run_there_and_the_losers_outcome_harm
     assert broker.dead("a", limit=1) == []
 
 
-def test_a_callers_own_id_that_is_used_twice_is_not_swallowed(world: RabbitWorld, rabbit_node: Node) -> None:
+def test_a_second_job_with_the_id_of_a_lost_job_is_delivered(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.send([job("a", b"first", id="mine")])
     consumer = broker.consume(["a"], limit=2)
@@ -217,7 +217,7 @@ def test_a_callers_own_id_that_is_used_twice_is_not_swallowed(world: RabbitWorld
 
 
 @pytest.mark.parametrize("change", [{"attempt": 2}, {"crashes": 1}, {}], ids=["attempt", "crashes", "put"])
-def test_a_job_of_the_same_id_that_was_returned_is_not_taken_for_the_lost_one(
+def test_a_requeued_job_with_the_same_id_is_not_mistaken_for_the_lost_job(
     world: RabbitWorld, rabbit_node: Node, change: dict[str, int]
 ) -> None:
     broker = world.open()
@@ -231,7 +231,7 @@ def test_a_job_of_the_same_id_that_was_returned_is_not_taken_for_the_lost_one(
     with retries_suspended():
         lose(consumer, by_channel, rabbit_node)
         receive(thief, 1)
-    other.close()  # what it gives back is flagged as redelivered, and has the id of what is lost
+    other.close()  # its job is flagged as redelivered, and has the lost job's id
 
     (again,) = receive(consumer, 1)
 
@@ -257,7 +257,7 @@ def test_a_channel_that_closes_over_a_delivery_during_a_request_is_not_a_bad_que
     assert "it is skipped" not in caplog.text
 
 
-def test_a_replay_is_not_taken_for_what_was_lost(world: RabbitWorld, rabbit_node: Node) -> None:
+def test_a_replayed_job_is_not_mistaken_for_its_lost_delivery(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
@@ -277,7 +277,9 @@ def test_a_replay_is_not_taken_for_what_was_lost(world: RabbitWorld, rabbit_node
     assert has_none_left(world)
 
 
-def test_a_strangers_message_is_not_recognised_and_runs_again(world: RabbitWorld, rabbit_node: Node) -> None:
+def test_a_lost_message_of_another_producer_is_not_recognised_and_runs_again(
+    world: RabbitWorld, rabbit_node: Node
+) -> None:
     broker = world.open()
     broker.declare([Queue(name="a", type="classic")])
     with world.channel() as channel:
@@ -299,7 +301,7 @@ def test_a_strangers_message_is_not_recognised_and_runs_again(world: RabbitWorld
     assert has_none_left(world)
 
 
-def test_a_lost_job_that_is_released_is_handed_out_when_it_comes_back(world: RabbitWorld, rabbit_node: Node) -> None:
+def test_a_lost_job_that_was_released_runs_when_it_is_redelivered(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
@@ -314,7 +316,7 @@ def test_a_lost_job_that_is_released_is_handed_out_when_it_comes_back(world: Rab
 
 
 @pytest.mark.parametrize("outcome", ["retry", "dead", "suspect"])
-def test_outcomes_on_their_way_when_the_channel_is_lost_are_recorded_once(
+def test_outcomes_in_flight_are_recorded_once_if_the_channel_closes(
     world: RabbitWorld, rabbit_node: Node, outcome: str
 ) -> None:
     broker = world.open()
@@ -340,7 +342,7 @@ def test_outcomes_on_their_way_when_the_channel_is_lost_are_recorded_once(
 
 
 def outcome_of(delivery: Delivery, name: str) -> Outcome:
-    """Return an outcome that is recorded before the delivery is let go of."""
+    """Return an outcome that is stored before the delivery is acknowledged."""
     match name:
         case "retry":
             return retried(delivery)
@@ -350,7 +352,7 @@ def outcome_of(delivery: Delivery, name: str) -> Outcome:
             return Released()
 
 
-def test_an_outcome_that_was_not_sent_waits_for_its_job_to_come_back(world, rabbit_node, request):
+def test_an_unsent_outcome_waits_until_its_job_is_redelivered(world, rabbit_node, request):
     # A ledger record could meet the alarm before the first retry, which would then not be sent either.
     broker = connect(f"{world.url}?ledger=off", namespace=world.namespace)
     request.addfinalizer(broker.close)
@@ -360,7 +362,7 @@ def test_an_outcome_that_was_not_sent_waits_for_its_job_to_come_back(world, rabb
     assert isinstance(broker, RabbitBroker)
 
     with rabbit_node.alarm(), retries_suspended():
-        consumer.settle([(first, retried(first))])  # is sent, and with it the server says that it takes nothing
+        consumer.settle([(first, retried(first))])  # this one is sent, and the server then blocks the connection
         until(lambda: broker._producer()._alarm is not None)
         assert broker._producer()._publisher.pending_count == 1
         consumer.settle([(second, retried(second))])
@@ -377,7 +379,7 @@ def retried(delivery: Delivery) -> Outcome:
     return RetryIn(0.0, msgspec.structs.replace(delivery.message, attempt=2))
 
 
-def test_a_suspect_is_never_given_back_by_a_return(world: RabbitWorld) -> None:
+def test_releasing_a_suspect_does_not_count_as_a_death(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a", is_suspect=True, attempt=2)])
     consumer = broker.consume(["a"], limit=1)
@@ -393,7 +395,7 @@ def test_a_suspect_is_never_given_back_by_a_return(world: RabbitWorld) -> None:
 
 
 @pytest.mark.parametrize("outcome", [Released(), None])
-def test_what_speaks_against_a_suspect_is_not_forgotten_when_it_is_published_again(
+def test_a_suspect_keeps_its_count_of_deaths_when_it_is_published_again(
     world: RabbitWorld, outcome: Released | None
 ) -> None:
     broker = world.open()
@@ -409,7 +411,7 @@ def test_what_speaks_against_a_suspect_is_not_forgotten_when_it_is_published_aga
     assert [held.returns, again.returns] == [1, 1]
 
 
-def test_a_suspect_that_no_slot_is_free_for_goes_on_without_a_return(world: RabbitWorld) -> None:
+def test_a_full_worker_passes_a_suspect_on_without_counting_a_death(world: RabbitWorld) -> None:
     broker = world.open()
     broker.send([job("a", is_suspect=True), job("b", is_suspect=True)])
     busy = broker.consume(["a", "b"], limit=1)
@@ -423,7 +425,7 @@ def test_a_suspect_that_no_slot_is_free_for_goes_on_without_a_return(world: Rabb
     assert other.returns == 0
 
 
-def test_what_a_consumer_sent_back_or_lost_itself_is_not_held_against_a_job(
+def test_a_consumers_own_requeues_and_reconnects_do_not_count_as_deaths(
     world: RabbitWorld, rabbit_node: Node
 ) -> None:
     broker = world.open()
@@ -458,7 +460,7 @@ def test_the_death_of_another_worker_still_counts_after_a_requeue(world: RabbitW
     assert second.returns == first.returns
 
 
-def test_own_returns_are_remembered_within_bounds() -> None:
+def test_a_consumer_remembers_a_bounded_number_of_its_requeues() -> None:
     returns, most = RequeueCounter(), 10_000
     for number in range(most + 1):
         returns.leave(HeldMessage(("a", str(number), 1, 0, "put")))
@@ -468,7 +470,7 @@ def test_own_returns_are_remembered_within_bounds() -> None:
     assert [returns.arrive(forgotten, 1), returns.arrive(known, 1)] == [1, 0]
 
 
-def test_what_is_over_is_remembered_within_bounds(world: RabbitWorld, rabbit_node: Node) -> None:
+def test_a_consumer_remembers_a_bounded_number_of_settled_jobs(world: RabbitWorld, rabbit_node: Node) -> None:
     broker = world.open()
     broker.send([job("a", str(number).encode()) for number in range(200)])
     consumer = broker.consume(["a"], limit=10)
@@ -482,7 +484,7 @@ def test_what_is_over_is_remembered_within_bounds(world: RabbitWorld, rabbit_nod
 
 
 def holds(consumer: Consumer) -> int:
-    """Return how many messages the consumer has by its channels."""
+    """Return the number of unacknowledged messages on the consumer's channels."""
     assert isinstance(consumer, RabbitConsumer)
     return sum(len(session.open) for session in consumer._receiver.settlement.sessions)
 
