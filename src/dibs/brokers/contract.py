@@ -96,7 +96,9 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     pushes_deliveries: bool
     #: `Delivery.returns` counts only the deaths of workers.
     counts_deaths: bool
-    #: `QueueInfo.running` and `.delayed` are numbers, and delayed messages can be purged and retried.
+    #: The broker can find and change every job that it stores, also while the job is delayed or running. So
+    #: `QueueInfo.running` and `.delayed` are numbers, a delay can end early, and a purge can include delayed jobs and
+    #: spare those enqueued after a given time.
     counts_held: bool
     #: `Broker.queues` finds all queues. If False, the caller must name them.
     lists_queues: bool

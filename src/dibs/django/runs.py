@@ -30,8 +30,9 @@ from dibs.model.tracebacks import last_class
 #: Each job has a context of its own, so nothing resets this.
 CURRENT_RUN: ContextVar[TaskRun | None] = ContextVar("dibs-django-run", default=None)
 
-#: A run cannot tell what follows these, so their deaths are reported afterwards.
-_UNJUDGED = (JobTimeout, asyncio.CancelledError, KeyboardInterrupt)
+#: After these errors, the worker decides whether the job is retried. So the run sends no `task_finished`, and the
+#: signal follows only if the job becomes a dead letter.
+_DECIDED_BY_WORKER = (JobTimeout, asyncio.CancelledError, KeyboardInterrupt)
 #: The note on an import error that fails a job before any hook runs.
 IMPORT_NOTE = "The task did not start, because its module cannot be imported."
 
@@ -106,7 +107,7 @@ class TaskRun:
         if isinstance(error, asyncio.CancelledError) and (info := self._read_record()) and info.cancel_asked:
             error = JobCancelled("The job was cancelled.")
         if error is not None:
-            if type(error) in _UNJUDGED or self._job.will_retry(error):
+            if type(error) in _DECIDED_BY_WORKER or self._job.will_retry(error):
                 return
             path = class_path(type(original_error(error)))
             self.result.errors.append(task_error(path, "".join(traceback.format_exception(error))))
@@ -122,7 +123,7 @@ def is_reported(dead: DeadJob) -> bool:
     """Tell whether the job's last run has sent `task_finished`."""
     return (
         dead.reason in {"failed", "buried"}
-        and last_class(dead.error) not in (None, *map(class_path, _UNJUDGED))
+        and last_class(dead.error) not in (None, *map(class_path, _DECIDED_BY_WORKER))
         and dead.started_at is not None
         and IMPORT_NOTE not in dead.error
     )

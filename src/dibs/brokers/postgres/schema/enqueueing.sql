@@ -1,5 +1,5 @@
 -- The usual enqueues on dibs' own connection, at READ COMMITTED. They store and answer as dibs_enqueue_2 does, but take
--- typed parameters: JSON would cost the server more than the insertion. typed_enqueue.py calls them.
+-- typed parameters: JSON would cost the server more than the insertion. fast_path.py calls them.
 
 -- It waits for locks for `lock_timeout`, and leaves `commit_timeout` in force. An assignment is cheaper than PERFORM.
 CREATE FUNCTION dibs_enqueue_one_1(

@@ -1,4 +1,4 @@
--- Rates and pauses. pace_table.py calls these functions, and brokers/pacing.py has the formulas.
+-- Rates and pauses. tables/rate_table.py calls these functions, and brokers/rates.py has the formulas.
 
 -- The keys that have recently started a job or were paused. A writer holds the key's lock; see dibs_await_keys_1.
 CREATE TABLE dibs_rates (

@@ -24,15 +24,16 @@ from dibs.worker.frames import Frame, ProgressFrame, SaveRequest
 _SEND_INTERVAL = 0.1
 #: The fewest seconds between two checks of the socket. Each releases the GIL, which can cost milliseconds.
 _POLL_INTERVAL = 0.01
-#: Seconds of work, from a run's first save, in which it waits. A death loses the saves of at most this time.
+# The next five constants bound how long `SaveWait` makes a suspect's saves wait until the broker has stored them.
+#: Saves wait only in the first so many seconds of work after a run's first save. A death loses no more than that.
 _CATCHING_UP = 6.0
-#: Whenever the waits add up to so many seconds, `_THINNING` times fewer saves wait.
+#: After each period of so many seconds spent waiting, the share of the saves that wait is divided by `_THINNING`.
 _PERIOD, _THINNING = 4.0, 10
-#: The saves that wait in every second run. Its other saves are quick, so a job that dies after a fixed time advances.
+#: After 2, 4, 6, … crashes, only the first so many saves wait. So a job that dies after a fixed time still advances.
 _FEW = 100
-#: Seconds after which a run gives up waiting, if a period is not shorter. Its own transaction may block the broker.
+#: If a save waits so many seconds, no later one waits, because the run's own transaction may block the broker.
 _TIMEOUT = 2.0
-#: The largest share of a run's time limit that a period takes.
+#: With a time limit, a period is at most this share of it. One save never waits longer than a period.
 _OF_TIME_LIMIT = 0.02
 #: The shortest and the longest pause between two checks, in seconds. Within these, it is a share of the wait so far.
 _SHORTEST, _LONGEST, _SHARE = 0.0001, 0.02, 0.1
