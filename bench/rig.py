@@ -171,7 +171,9 @@ class Rig:
         raise MeasurementFailed(f"The worker {failing} within {_READY_WITHIN:.0f} s. It said: {said or 'nothing'}")
 
     def command(self, words: Sequence[str]) -> list[str]:
-        """Return a command with its program's full path, in the system's own environment."""
+        """Return a command with its program's full path in the system's environment. Node.js is the machine's."""
+        if words[0] == "node":
+            return list(words)
         program = self._python if words[0] == "python" else self._python.parent / words[0]
         return [str(program), *words[1:]]
 

@@ -76,6 +76,7 @@ class System:
     app: str
     #: What pip installs into its virtual environment; empty: the interpreter that runs the bench has it.
     #: A name that begins with `npm:` is a package for Node; `release:NAME` is installed by `tools/releases`.
+    #: `python=3.14` replaces the bench's own Python, for a package that has no build for it.
     requirements: tuple[str, ...]
     #: The distributions whose versions are shown.
     packages: tuple[str, ...]

@@ -11,11 +11,13 @@ from collections.abc import Sequence
 from pathlib import Path
 
 _INSTALL_WITHIN = 600.0
-_NPM, _RELEASE = "npm:", "release:"
+_NPM, _PYTHON, _RELEASE = "npm:", "python=", "release:"
 _ROOT = Path(__file__).resolve().parent.parent
 _VERSIONS = """
 import importlib.metadata, json, pathlib, subprocess, sys
 def version(name):
+    if name == "python":
+        return sys.version.split()[0]
     if name == "node":
         return subprocess.check_output(["node", "--print", "process.versions.node"], text=True).strip()
     manifest = pathlib.Path(sys.prefix, "lib", "node_modules", name, "package.json")
@@ -31,7 +33,8 @@ class InstallFailed(Exception):
 def interpreter(requirements: Sequence[str], folder: Path) -> Path:
     """Return a Python that has the requirements installed; makes its environment at first use.
 
-    Without requirements that is the interpreter that runs the bench, which has dibs.
+    Without requirements that is the interpreter that runs the bench, which has dibs. With `python=3.14` among them,
+    the environment gets that Python from conda-forge.
 
     Raises:
         InstallFailed: pip said no.
@@ -46,8 +49,11 @@ def interpreter(requirements: Sequence[str], folder: Path) -> Path:
     python, stamp = place / "bin" / "python", place / ".installed"
     if stamp.exists():
         return python
-    _run([sys.executable, "-m", "venv", "--clear", str(place)])
-    for_pip = [name for name in requirements if not name.startswith(_NPM)]
+    if own_python := [name for name in requirements if name.startswith(_PYTHON)]:
+        _run([sys.executable, str(_ROOT / "tools" / "conda.py"), str(place), *own_python, "pip"])
+    else:
+        _run([sys.executable, "-m", "venv", "--clear", str(place)])
+    for_pip = [name for name in requirements if not name.startswith((_NPM, _PYTHON))]
     _run([str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *for_pip])
     if for_npm := [name.removeprefix(_NPM) for name in requirements if name.startswith(_NPM)]:
         _run(["npm", "install", "--global", "--prefix", str(place), *for_npm])

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import os
-import sqlite3
 import threading
 import time
 from collections.abc import Sequence
@@ -38,17 +37,16 @@ def work() -> None:
     while True:
         if message := queue.pop():
             job.run(*json.loads(message.data))
-            queue.done(message.message_id)
+            queue.done(message.message_id, claim_id=message.claim_id)
         else:
             time.sleep(0.01)
 
 
 def _queue(synchronous: str) -> LiteQueue:
     if not hasattr(_LOCAL, "queue"):
-        connection = sqlite3.connect(os.environ["BENCH_URL"], isolation_level=None, timeout=30)
-        _LOCAL.queue = LiteQueue(connection)
+        _LOCAL.queue = LiteQueue(os.environ["BENCH_URL"], timeout=30)
         # It sets NORMAL itself and has no option for it: what is handed over is to be as durable as elsewhere.
-        connection.execute(f"PRAGMA synchronous={synchronous}")
+        _LOCAL.queue.conn.execute(f"PRAGMA synchronous={synchronous}")
     return _LOCAL.queue
 
 

@@ -24,7 +24,7 @@ SYSTEMS = (
         durability="`synchronous=FULL` set on its connection to hand over, NORMAL to work; `done()` after the run",
         configuration="pop, run, done; sleeps 10 ms when there is nothing",
         weaker="recovers nothing when a worker dies",
-        backlog=8_000,
+        backlog=30_000,
         lacks={
             **NO_ASYNC,
             "redelivery": "does not restart a killed worker's job",

@@ -17,8 +17,8 @@ SYSTEMS = (
         kind=Kind.PEER,
         store=Store.SQLITE,
         app="bench.apps.taskito",
-        requirements=("taskito",),
-        packages=("taskito",),
+        requirements=("taskito", "python=3.14"),  # it has no build for 3.15
+        packages=("taskito", "python"),
         statement="from taskito import Queue",
         worker=_worker,
         durability="`synchronous=NORMAL`, and no option for more",

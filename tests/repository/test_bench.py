@@ -690,6 +690,18 @@ def test_an_environment_is_made_once_for_the_same_requirements(
     assert len([command for command in commands if "install" in command]) == 2
 
 
+def test_a_peer_can_ask_for_another_python(tmp_path, monkeypatch):
+    commands = []
+    monkeypatch.setattr(venvs, "_run", commands.append)
+    (tmp_path / venvs._name(["taskito", "python=3.14"])).mkdir()
+
+    python = venvs.interpreter(["taskito", "python=3.14"], tmp_path)
+
+    conda, pip = commands
+    assert conda[-3:] == [str(python.parent.parent), "python=3.14", "pip"]
+    assert (pip[0], pip[-1]) == (str(python), "taskito")
+
+
 def test_a_tree_is_killed_with_what_left_its_session(tmp_path: Path) -> None:
     # The second sleep has another session and, its parent gone, another parent: only its environment tells.
     script = "sleep 600 & (setsid sleep 600 &) ; : > forked; wait"
