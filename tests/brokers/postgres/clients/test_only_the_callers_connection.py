@@ -151,11 +151,10 @@ def test_a_delay_follows_the_servers_clock_also_after_this_one_has_jumped(instal
     left = "SELECT round((due / 1000 - extract(epoch FROM now())) / 3600) FROM dibs.dibs_jobs WHERE id = %s"
     hours = []
     with psycopg.connect(installed.url) as connection:
-        for ahead, calls in [(5 * 3600, 1), (-3 * 3600, 2)]:
+        for ahead in (5 * 3600, -3 * 3600):
             monkeypatch.setattr(time, "time", lambda ahead=ahead: real() + ahead)
             monkeypatch.setattr(time, "time_ns", lambda ahead=ahead: real_ns() + ahead * 10**9)
-            for _ in range(calls):
-                (job,) = app.enqueue_in(connection, [app.tasks["plain"].using(delay=3600).prepare("x")])
+            (job,) = app.enqueue_in(connection, [app.tasks["plain"].using(delay=3600).prepare("x")])
             hours += connection.execute(left, [job.id]).fetchone()
 
     assert hours == [1, 1]

@@ -92,6 +92,8 @@ class CallerTransactions:
 
     def _store(self, caller: CallerConnection, jobs: NewJobs, target: _Target) -> None:
         database, (installation, statement) = self._database, target
+        if database.clock.is_stale:  # the known difference of the clocks would give the jobs wrong times
+            self._fetch_timed(caller, self._identity, "")
         text = enqueueing.encode(
             jobs, skew=database.clock.skew, installation=installation, notify=database.may_notify
         )
