@@ -204,6 +204,8 @@ class SqliteEngine(Engine):
         """Return the open file. Open it first if this process has not, or if it was replaced."""
         opened = self._opened
         if opened is not None and opened.is_usable():
+            if opened.store.lacks_journal:
+                opened.store.add_journal()
             return opened
         with self._opening.get(), forking.using(self._real_path):
             opened = self._opened

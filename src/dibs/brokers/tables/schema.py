@@ -67,6 +67,17 @@ FLOW_ADDITIONS = {
     "dibs_steps_held_up": "CREATE INDEX dibs_steps_held_up ON dibs_steps (flow) WHERE needed_dead > 0",
 }
 
+#: Only streams, steps and the deletion of jobs need these.
+JOURNAL_ADDITIONS = {
+    "dibs_journal": """
+        CREATE TABLE dibs_journal (  -- see dibs.model.journal
+            job   TEXT NOT NULL,
+            start INTEGER NOT NULL,  -- the bytes of the job's earlier entries
+            data  BLOB NOT NULL,
+            PRIMARY KEY (job, start)
+        ) STRICT""",
+    "dibs_journal_first": "CREATE INDEX dibs_journal_first ON dibs_journal (job) WHERE start = 0",
+}
 #: The statement that creates each table, index or `table.column`. Missing ones are run, in order, on opening a file.
 ADDITIONS = {
     "dibs_tags": """
@@ -345,14 +356,7 @@ ADDITIONS = {
     "dibs_picture_steps_open": """
         CREATE INDEX dibs_picture_steps_open ON dibs_picture_steps (picture, state)
         WHERE state IN ('dead', 'released')""",
-    "dibs_journal": """
-        CREATE TABLE dibs_journal (  -- see dibs.model.journal
-            job   TEXT NOT NULL,
-            start INTEGER NOT NULL,  -- the bytes of the job's earlier entries
-            data  BLOB NOT NULL,
-            PRIMARY KEY (job, start)
-        ) STRICT""",
-    "dibs_journal_first": "CREATE INDEX dibs_journal_first ON dibs_journal (job) WHERE start = 0",
+    **JOURNAL_ADDITIONS,
 }
 
 _MISSING = """

@@ -14,13 +14,13 @@ import threading
 import time
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Literal, NoReturn
 
 from dibs.brokers.sqlite.fast_path import FAULTS
 from dibs.brokers.sqlite.storage import forking, migration
-from dibs.brokers.sqlite.storage.deadlocks import OwnConnection, refuse_deadlock, refuse_reentry
+from dibs.brokers.sqlite.storage.deadlocks import Deadlock, OwnConnection, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.storage.errors import Busy, DiskFull, is_busy, replaced, torn, translate, translated
 from dibs.brokers.sqlite.storage.fair_lock import FairLock
 from dibs.brokers.sqlite.storage.files import Files, has_removed_index
@@ -72,6 +72,8 @@ class Store:
         self.is_replaced = False
         #: The connections that have begun a transaction.
         self.in_transaction: set[sqlite3.Connection] = set()
+        #: The caller's own transaction has kept the journal's table from being added. See `add_journal`.
+        self.lacks_journal = False
         forking.check_inherited(self.path)
         check_path(self.path, may_create=may_create, is_checked=is_checked)
         self.space = Space(self.path)
@@ -100,6 +102,15 @@ class Store:
         weakref.finalize(self, _spare, self._connections, self._files)
         # Not when Python ends: exit handlers may still enqueue jobs.
         weakref.finalize(self, _let_go, self._connections, self._files, self.fair_lock, self.pid).atexit = False
+
+    def add_journal(self) -> None:
+        """Add the journal's table, unless the calling thread still holds the write lock."""
+        with (
+            forking.using(self.path),
+            translated(self.path),
+            closing(open_connection(self.path, timeout=self._timeout, synchronous="FULL")) as connection,
+        ):
+            self._prepare(connection, may_share=False)
 
     def connect(self, *, synchronous: Literal["FULL", "NORMAL"], is_hasty: bool = False) -> sqlite3.Connection:
         """Return a new connection. It ends with the store, or by `disconnect`. A hasty one never waits."""
@@ -368,6 +379,12 @@ class Store:
                         raise
         except Busy as busy:
             raise BrokerBusy(busy_text(self.path, patience)) from busy
+        except Deadlock:
+            if not self._is_prepared(connection, spared=schema.JOURNAL_ADDITIONS.values()):
+                raise
+            self.lacks_journal = True  # the caller can only read now, and its job has no journal
+        else:
+            self.lacks_journal = False
         check_known(connection, self.path)
 
     def _check_file(self) -> None:
@@ -381,12 +398,14 @@ class Store:
         finally:
             self.disconnect(connection)
 
-    def _is_prepared(self, connection: sqlite3.Connection) -> bool:
+    def _is_prepared(self, connection: sqlite3.Connection, *, spared: Iterable[str] = ()) -> bool:
         is_wal = connection.execute("PRAGMA journal_mode").fetchone() == ("wal",)
         if not (is_wal and has_tables(connection)):
             return False
         version = schema.read_version(connection)
-        return not schema.missing(connection) if version == SCHEMA_VERSION else version not in migration.OLDER
+        if version != SCHEMA_VERSION:
+            return version not in migration.OLDER
+        return set(schema.missing(connection)).issubset(spared)
 
     def _migrate(self, connection: sqlite3.Connection, version: int) -> None:
         reader = self.connect(synchronous="FULL")
