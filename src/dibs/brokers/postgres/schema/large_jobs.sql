@@ -22,12 +22,19 @@ BEGIN
         WHERE coalesce(bytes_before, 0) <= most_bytes)];
 END $$;
 
+-- The columns of dibs_claimed_1. If a new function used that type, `pg_restore --clean` of an older dump could not drop it.
+CREATE TYPE dibs_claimed_3 AS (
+    id text, priority integer, due bigint, expires bigint, attempt bigint, crashes bigint, suspect smallint,
+    enqueued bigint, unknown_since bigint, keep bigint, private smallint, task text, content_type text, headers text,
+    properties text, error text, body bytea, seq bigint, returns integer
+);
+
 -- Makes due jobs ready, and then claims at most `wanted`. It takes a job only if those before it have at most
 -- `most_bytes`. The last row is not a job: its `id` is the new bookmark, its `priority` is 1 if any task is paused, and
 -- its `due` has the bytes of all jobs.
 CREATE FUNCTION dibs_claim_3(
     of_queue text, wanted integer, new_receipt bigint, now_ms bigint, bookmark text, most_bytes bigint
-) RETURNS SETOF dibs_claimed_1 LANGUAGE plpgsql
+) RETURNS SETOF dibs_claimed_3 LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
 DECLARE
@@ -36,7 +43,7 @@ DECLARE
     places tid[];
     got_bytes bigint := 0;
     candidate record;
-    last dibs_claimed_1;
+    last dibs_claimed_3;
 BEGIN
     <<taking>>
     BEGIN

@@ -48,6 +48,13 @@ BEGIN
     RETURN '{}';
 END $$;
 
+-- Superseded by dibs_claimed_3.
+CREATE TYPE dibs_claimed_1 AS (
+    id text, priority integer, due bigint, expires bigint, attempt bigint, crashes bigint, suspect smallint,
+    enqueued bigint, unknown_since bigint, keep bigint, private smallint, task text, content_type text, headers text,
+    properties text, error text, body bytea, seq bigint, returns integer
+);
+
 -- Superseded by dibs_claim_3.
 CREATE FUNCTION dibs_claim_1(of_queue text, wanted integer, new_receipt bigint, now_ms bigint, bookmark text)
 RETURNS SETOF dibs_claimed_1 LANGUAGE plpgsql

@@ -202,12 +202,6 @@ BEGIN
     END LOOP;
 END $$;
 
-CREATE TYPE dibs_claimed_1 AS (
-    id text, priority integer, due bigint, expires bigint, attempt bigint, crashes bigint, suspect smallint,
-    enqueued bigint, unknown_since bigint, keep bigint, private smallint, task text, content_type text, headers text,
-    properties text, error text, body bytea, seq bigint, returns integer
-);
-
 -- Checks that all these jobs are held, or returns false and changes nothing. Each seq may come once. A job's new state
 -- is 4 or 5, or 0 to delete it, or NULL if the caller changes the job afterwards. `sums` has nine counters per queue.
 CREATE FUNCTION dibs_settle_1(
