@@ -4,6 +4,7 @@ import asyncio
 import copy
 import datetime as dt
 import inspect
+import json
 import subprocess
 import sys
 from types import UnionType
@@ -92,6 +93,12 @@ def test_a_private_letter_shows_neither_arguments_nor_headers(annotation):
     shown = answer(DeadLetter(message=message, reason="failed", error="KeyError", died=1, worker=None), annotation)
 
     assert "secret" not in str(shown)
+
+
+def test_the_json_of_a_job_from_before_steps_is_still_valid():
+    older = {name: value for name, value in answer(sample(JobInfo)).items() if name != "steps"}
+
+    assert pydantic.TypeAdapter(JobInfo).validate_json(json.dumps(older))["id"] == "text"
 
 
 def test_a_route_can_select_fields():

@@ -5,13 +5,15 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable
 from functools import cache
-from typing import Any, TypedDict, get_type_hints
+from typing import Any, NotRequired, TypedDict, get_type_hints
 
 from pydantic import GetCoreSchemaHandler, TypeAdapter
 from pydantic_core import core_schema
 
 #: The types that `shown_fields` converts.
 _SHOWN_AS: dict[object, object] = {bytes: str | None, bytes | None: str | None, dt.timedelta: float}
+#: The fields that an earlier release lacked. JSON that it has written, as in a waiting job's arguments, stays valid.
+_ADDED = {("JobInfo", "steps")}
 
 
 def build_schema(
@@ -42,5 +44,8 @@ def serializer_of(kind: type) -> object:
 def _as_typed_dict(kind: type, names: tuple[str, ...]) -> object:
     annotated = get_type_hints(kind)
     types = {name: annotated.get(name) or get_type_hints(getattr(kind, name).fget)["return"] for name in names}
+    shown = {name: _SHOWN_AS.get(each, each) for name, each in types.items()}
     define: Any = TypedDict
-    return define(kind.__name__, {name: _SHOWN_AS.get(each, each) for name, each in types.items()})
+    optional: Any = NotRequired
+    added = {name: optional[each] for name, each in shown.items() if (kind.__name__, name) in _ADDED}
+    return define(kind.__name__, shown | added)
