@@ -30,7 +30,7 @@ def test_twine_accepts_both_distributions():
 
 
 def test_the_wheel_has_only_the_package_the_text_of_the_manual_and_its_metadata():
-    package = {name.removeprefix("src/") for name in tracked_files() if name.startswith("src/")}
+    package = {name.removeprefix("src/") for name in tracked_files() if re.fullmatch(r"src/.*(?<!\.md)", name)}
     text = [name for name in tracked_files() if re.fullmatch(r"docs/(.*\.md|grafana/.*|prometheus/.*)", name)]
     manual = {name.replace("docs", "dibs/.agents/skills/dibs", 1) for name in text}
     metadata = {f"{INFO}/{name}" for name in ("METADATA", "RECORD", "WHEEL", "entry_points.txt", "licenses/LICENSE")}
@@ -56,7 +56,7 @@ def test_the_description_has_no_relative_link():
         description = wheel.read(f"{INFO}/METADATA").decode().partition("\n\n")[2]
 
     assert description.startswith("# dibs\n")
-    assert re.findall(r"\]\((?!https://|#).*?\)", description) == []
+    assert re.findall(r"\]\((?!https://|#).*?\)", re.sub(r"(?s)```.*?```", "", description)) == []
 
 
 def test_links_and_pictures_lead_to_the_tag_or_become_text():
