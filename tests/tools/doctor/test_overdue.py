@@ -90,7 +90,7 @@ def test_jobs_that_a_policy_dropped_are_overdue_also_behind_a_backlog(world, rab
     assert "overdue" in findings(world, "another")
     assert any(each.id in told.what for each in lost)
     assert findings(world)["overdue"].what.endswith("at least 3 jobs that should have been there for over a minute.")
-    assert main([*shlex.split(told.mend.rpartition(": dibs ")[2]), "--url", world.url]) == 0
+    assert main([*shlex.split(told.mend.rpartition(" dibs ")[2]), "--url", world.url]) == 0
 
 
 @pytest.mark.parametrize("declared", ["a", "renamed"])
