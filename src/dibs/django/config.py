@@ -58,7 +58,9 @@ class Config:
     arguments: dict[str, Any] = dataclasses.field(default_factory=dict)
     #: Empty allows every queue.
     queues: frozenset[str] = frozenset()
-    #: The alias of the database whose transactions delay or contain an enqueue.
+    #: Whether a write waits for the transactions of every database.
+    waits: bool = True
+    #: The alias that the option `database` or `on_commit` names.
     database: str | None = None
     #: Whether the jobs are stored in that database.
     is_shared: bool = False
@@ -102,7 +104,13 @@ def _read(alias: str, queues: frozenset[str], options: Mapping[str, Any]) -> Con
         app.queue(queue)
     setting = _url_setting(alias, options, url)
     return Config(
-        url=url, url_setting=setting, arguments=arguments, queues=queues, database=database, is_shared=is_shared
+        url=url,
+        url_setting=setting,
+        arguments=arguments,
+        queues=queues,
+        waits=bool(options.get("on_commit", True)),
+        database=database,
+        is_shared=is_shared,
     )
 
 
