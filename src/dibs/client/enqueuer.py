@@ -17,8 +17,9 @@ from msgspec.structs import replace
 from dibs.brokers.contract import Merged
 from dibs.client.gating import require_ledger
 from dibs.client.guard import guarded
+from dibs.client.imports import IMPORTS, refuse_in_import
 from dibs.client.state import App
-from dibs.current import IMPORT_WARNING, RUNNING, message_of
+from dibs.current import RUNNING, message_of
 from dibs.functions.module import advise_renaming, find_app
 from dibs.model import codec, sizes
 from dibs.model.keys import DRAFT, read_keys
@@ -58,8 +59,8 @@ class Enqueuer:
         """Store messages in the broker, and return them with the ids of the jobs that do their work."""
         if not messages:
             return messages
-        if (warn_of_import := IMPORT_WARNING.get()) is not None:
-            warn_of_import()
+        if IMPORTS:
+            refuse_in_import()
         self.check(messages)
         self.create_default()
         return self._write(messages, self._app.broker.send)
@@ -86,13 +87,13 @@ class Enqueuer:
     def create_default(self) -> None:
         """Create the default SQLite file if it is the broker and is missing, and log how to start its worker."""
         state = self._state
-        if not state.connection.create_default() or IMPORT_WARNING.get() is not None:  # a worker has its own warning
+        if not state.connection.create_default() or IMPORTS:  # a worker needs no such advice
             return
         functions = [each.function for each in (*state.tasks.values(), *state.listeners.values())]
         app = find_app(self._app, [getattr(function, "__module__", "") for function in functions])
         notices.log(
             f"Created the database {state.connection.broker.location}, because DIBS_URL is not set. "
-            f"{advise_renaming(app)}To run its jobs, start a worker in that directory: {command('worker', app)}"
+            f"{advise_renaming(app)}To run its jobs, start a worker: {command('worker', app)}"
         )
 
     def _write(self, messages: Sequence[Message], send: Send) -> Sequence[Message]:
@@ -117,8 +118,8 @@ class Enqueuer:
     @guarded
     def send_with(self, send: Send, messages: Sequence[Message]) -> Sequence[Message]:
         """Do as `send`, but store the messages with this function, as in the caller's own transaction."""
-        if (warn_of_import := IMPORT_WARNING.get()) is not None:
-            warn_of_import()
+        if IMPORTS:
+            refuse_in_import()
         self.check(messages)
         if self._state.gating.is_used:
             self._state.connection.scheme.load_gate()

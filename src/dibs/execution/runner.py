@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 import msgspec
 
+from dibs.client.imports import importing
 from dibs.errors import BadArguments, BadTask
 from dibs.execution.around import check_arounds
 from dibs.execution.checkpoints import Saver
@@ -236,7 +237,8 @@ class Runner:
             return None
         before = set(self._tasks)
         try:
-            found = self._find_task(name)
+            with importing(beside_jobs=True):
+                found = self._find_task(name)
             if found is not None and not (isinstance(found, Task) and found.name in self._tasks):
                 raise BadTask(f"find_task must return a task of this app or None, not this {type(found).__name__}.")
         except BaseException as error:

@@ -10,6 +10,7 @@ from pathlib import Path
 from types import ModuleType
 
 from dibs.app import Dibs
+from dibs.client.imports import importing
 from dibs.errors import AppNotFound
 from dibs.functions.module import find_module
 from dibs.model.url import mask
@@ -18,6 +19,7 @@ from dibs.text.commands import is_under_manage
 from dibs.worker.django_advice import USE_MANAGE, is_setup_error, lacks_manage
 
 
+@importing()
 def load_app(place: str, imports: Iterable[str] = ()) -> Dibs:
     """Import the module that `place` names and return its app.
 
