@@ -1,6 +1,6 @@
 """The tutorial's work with a checkpoint: a killed job goes on at the dot where it stopped.
 
-Start two workers, each in a terminal of its own, both in the same directory:
+Start two workers, each in a terminal of its own:
 
     dibs worker examples/dots.py -p 1
 

@@ -110,8 +110,9 @@ _COMMAND_RULES = """\
 
 ## Brokers and values
 
-A command uses `--url`, or else the app's URL, or else `DIBS_URL`, or else `sqlite:///dibs.db` in the working
-directory. Only `worker`, `send`, `enqueue` and `move` create a missing SQLite file or PostgreSQL schema.
+A command uses `--url`, or else the app's URL, or else `DIBS_URL`, or else the app's `dibs.db`. Without an app, that
+file must exist in the working directory. Only `worker`, `send`, `enqueue` and `move` create a missing SQLite file or
+PostgreSQL schema. An empty URL or app is an error.
 
 Options can come before, between or after arguments. Write `--` before an argument that starts with a dash. Whitespace
 and invisible characters around a value are removed, except in a message or an existing name. `TIME`, `AGE` and

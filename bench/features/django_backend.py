@@ -61,7 +61,8 @@ def measure(python: Path, backend: str, worker: str, producer: str) -> list[floa
         Path(folder, "shop").mkdir()
         Path(folder, "shop/tasks.py").write_text(TASKS)
         Path(folder, "settings.py").write_text(SETTINGS.format(app=backend.rpartition(".")[0], backend=backend))
-        env = os.environ | {"DJANGO_SETTINGS_MODULE": "settings", "PYTHONPATH": str(ROOT / "src"), "DIBS_URL": ""}
+        env = os.environ | {"DJANGO_SETTINGS_MODULE": "settings", "PYTHONPATH": str(ROOT / "src")}
+        env.pop("DIBS_URL", None)
         output = "".join(
             subprocess.check_output([python, "-m", "django", *words], cwd=folder, env=env, text=True, timeout=600)
             for words in (["migrate"], ["shell", "-c", f"from shop.tasks import *; {producer}"], worker.split())

@@ -4,8 +4,8 @@
     uvicorn --app-dir examples/agent agent:api --timeout-graceful-shutdown 1
 
 Then open http://127.0.0.1:8000. Stop or kill the server while the agent answers, and start it again: only the call
-that was under way is repeated. The queue and the decisions are stored in the working directory. See `model.py` for a
-real model. There is no login, so add yours before others can reach the server.
+that was under way is repeated. The queue is stored beside this file, and the decisions in the working directory. See
+`model.py` for a real model. There is no login, so add yours before others can reach the server.
 """
 
 import asyncio

@@ -3,8 +3,9 @@
     pip install fastapi python-multipart uvicorn
     uvicorn --app-dir examples/upload uploads:api --timeout-graceful-shutdown 1
 
-Then open http://127.0.0.1:8000. The worker starts with the server. The queue and the waiting files are stored in the
-working directory. Without the timeout, uvicorn would wait for open progress streams when you stop it.
+Then open http://127.0.0.1:8000. The worker starts with the server. The queue is stored beside this file, and the
+waiting files in the working directory. Without the timeout, uvicorn would wait for open progress streams when you
+stop it.
 """
 
 import hashlib

@@ -20,6 +20,7 @@ from msgspec.structs import force_setattr
 
 from dibs.brokers.contract import Broker, Queue
 from dibs.client.connection import LazyBroker, make_locator
+from dibs.client.default_file import find_home
 from dibs.client.enqueuer import Enqueuer
 from dibs.client.guard import guarded
 from dibs.client.queues import QueueType
@@ -67,7 +68,7 @@ class Dibs:
     """A registry of tasks and consumers that share a broker. It is safe to use from threads and after a fork.
 
     Args:
-        url: the broker. Default: `$DIBS_URL`, or else `sqlite:///dibs.db` in the working directory.
+        url: the broker. Default: `$DIBS_URL`, or else `dibs.db` in the directory from which the app is imported.
         password: returns the password for each new connection to a server, such as a token that expires. Any
             thread may call it. It replaces the password in the URL.
         namespace: a prefix for every name in the broker, so that several apps can share it.
@@ -125,6 +126,7 @@ class Dibs:
             connection, self._hooks, framework=self._app_framework, find_task=find_task, keep_dead=keep_dead
         )
         self._app_state.origins.record()
+        connection.home = find_home(self._app_state.origins.creator)
         self._covering_warnings: dict[str | None, list[str]] = {}
         try:
             self._defaults: dict[str, Any] = {**(defaults or {})}

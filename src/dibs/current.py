@@ -330,8 +330,6 @@ IN_STEP: ContextVar[StepOutput] = ContextVar("dibs-step")
 RUNNING: ContextVar[CurrentJob] = ContextVar("dibs-running-job")
 #: The runs of this process's executor, and those of each drain.
 RUNS_HERE: list[Sized] = []
-#: Set while a worker imports the app. Every enqueue calls it first.
-IMPORT_WARNING: ContextVar[Callable[[], None] | None] = ContextVar("dibs-import-warning", default=None)
 
 
 def current_job() -> CurrentJob:

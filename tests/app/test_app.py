@@ -9,7 +9,6 @@ import sys
 import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -90,6 +89,7 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """An empty working directory, and nothing said in the environment."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("DIBS_URL", raising=False)
+    monkeypatch.setattr("dibs.app.find_home", lambda _: None)  # as in a REPL; `cli/test_default_file.py` has modules
     return tmp_path
 
 
@@ -150,10 +150,7 @@ def test_a_wrong_url_in_the_environment_is_told_at_first_use(here: Path, monkeyp
         app.task(work).enqueue()
 
 
-@pytest.mark.parametrize("value", [None, "", " \r\n"])
-def test_without_any_url_a_producer_creates_the_file_with_one_warning(here, monkeypatch, caplog, value):
-    if value is not None:
-        monkeypatch.setenv("DIBS_URL", value)
+def test_without_any_url_a_producer_creates_the_file_with_one_warning(here, monkeypatch, caplog):
     monkeypatch.syspath_prepend(Path(__file__).parents[2])
     apps = Dibs(), Dibs()
     monkeypatch.setitem(globals(), "jobs", apps[0])
@@ -163,7 +160,7 @@ def test_without_any_url_a_producer_creates_the_file_with_one_warning(here, monk
         assert [task.enqueue().status() for _ in range(2)] == ["ready"] * 2
         app.close()
 
-    (warning,) = (each for each in caplog.messages if value is None or "set but empty" not in each)
+    (warning,) = caplog.messages
     assert f"Created the database {here}/dibs.db" in warning
     assert warning.endswith(f"dibs worker {os.path.relpath(__file__)}:jobs")
     assert (here / "dibs.db").stat().st_mode & 0o777 == 0o600
@@ -193,14 +190,25 @@ def test_blanks_around_the_url_in_the_environment_are_removed(here, monkeypatch,
     assert Dibs().broker.location == str(here / "queue.db")
 
 
-@pytest.mark.parametrize(("variable", "url", "warnings"), [("", None, 1), (" ", None, 1), ("", "memory://", 0)])
-def test_an_empty_variable_is_logged_if_it_matters(here, monkeypatch, caplog, variable, url, warnings):
+@pytest.mark.parametrize("variable", ["", " \r\n"], ids=ascii)
+def test_an_empty_variable_is_refused_unless_the_app_has_a_url(here, monkeypatch, variable):
     monkeypatch.setenv("DIBS_URL", variable)
 
-    with closing(Dibs(url)) as app:
-        app.task(work).enqueue()
+    with pytest.raises(BadURL, match="DIBS_URL is empty"):
+        Dibs().task(work).enqueue()
 
-    assert caplog.text.count(f"DIBS_URL is set but empty, so the broker is sqlite:///{here}/dibs.db") == warnings
+    assert Dibs("memory://").task(work).enqueue().status() == "ready"
+    assert not list(here.iterdir())
+
+
+def test_a_switch_to_an_empty_url_is_refused_and_keeps_the_broker():
+    app = Dibs("memory://")
+    job = app.task(work).enqueue()
+
+    with pytest.raises(BadURL, match="is empty"):
+        app.use("")
+
+    assert job.status() == "ready"
 
 
 def test_the_default_url_stays_the_same_after_first_use(here, monkeypatch):

@@ -11,6 +11,7 @@ from dibs import BadOption, Dibs, Page, StoreUnusable
 def app(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("DIBS_URL", raising=False)
+    monkeypatch.setattr("dibs.app.find_home", lambda _: str(tmp_path))
     with closing(Dibs()) as made:
         made.task(name="work", tags="order")(lambda order: None)
         yield made

@@ -110,7 +110,7 @@ def test_the_worker_that_a_first_script_suggests_runs_its_jobs(tmp_path, file, a
     python("-m", *words, "--burst", "-p", "1")
 
     assert words == ["dibs", "worker", app]
-    assert python("-m", "dibs", "jobs", "--json").stdout.count('"done"') == 2
+    assert python("-m", "dibs", "jobs", "--json", "--app", app).stdout.count('"done"') == 2
 
 
 @pytest.mark.parametrize("place", ["dibs", "dibs:app", "dibs.py:app"])

@@ -80,14 +80,15 @@ class Shell:
         self._start_env = _start_env(self.env)
         (directory / "tasks.py").write_text(TASKS)
 
-    def dibs(self, *arguments: str, text: str = "", **env: str) -> Ran:
-        """Run a command to its end; `env` goes over the environment, and `text` into its standard input."""
-        if _SPAWNING.isdisjoint(arguments[:1]) and _start_env(self.env | env) == self._start_env:
-            return self._forked(arguments, text, self.env | env)
+    def dibs(self, *arguments, text="", **changes):
+        """Run a command to its end, with `text` as its input. `changes` set variables, or unset them with None."""
+        env = {name: value for name, value in (self.env | changes).items() if value is not None}
+        if _SPAWNING.isdisjoint(arguments[:1]) and _start_env(env) == self._start_env:
+            return self._forked(arguments, text, env)
         ran = subprocess.run(
             [*DIBS, *arguments],
             cwd=self.directory,
-            env={**self.env, **env},
+            env=env,
             input=text,
             capture_output=True,
             text=True,

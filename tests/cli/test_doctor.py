@@ -23,7 +23,7 @@ def test_a_problem_is_told_with_why_and_what_mends_it(shell: Shell) -> None:
     shell.ok("send", "plain", "hello")
 
     ran = shell.dibs("doctor")
-    elsewhere = shell.dibs("doctor", "--url", shell.env["DIBS_URL"], DIBS_URL="")
+    elsewhere = shell.dibs("doctor", "--url", shell.env["DIBS_URL"], DIBS_URL=None)
 
     assert elsewhere.out == f"{ran.out.rstrip()} --url sqlite:///queue.db\n"
     assert ran.code == 9

@@ -40,7 +40,7 @@ def test_only_a_command_without_an_app_lists_the_flows_of_other_namespaces(shell
         job = mill.total.enqueue([mill.number.prepare(1).output])
 
         assert app.control.flows() == []
-        assert [flow["id"] for flow in shell.ok("flows", "--app", "", "--json").json()] == [job.id]
+        assert [flow["id"] for flow in shell.ok("flows", "--json", DIBS_APP=None).json()] == [job.id]
 
 
 def test_an_empty_list_names_the_broker(shell):

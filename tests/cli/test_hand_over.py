@@ -141,7 +141,7 @@ def test_a_module_that_can_not_be_imported_shows_its_traceback_once(
 def test_without_a_url_the_default_file_is_created_with_one_warning(shell: Shell) -> None:
     del shell.env["DIBS_URL"]
 
-    first, second = shell.ok("send", "q", "x"), shell.ok("send", "q", "x")
+    first, second = (shell.ok("enqueue", "tasks:app.add", "1") for _ in range(2))
 
     assert str(shell.directory / "dibs.db") in first.err
     assert "dibs worker" in first.err

@@ -153,7 +153,7 @@ def test_no_command_page_or_search_shows_a_private_job(shell, shared_world, depl
                 texts |= {"log": worker.log, "stack": shell.dibs("stack", running).err}
                 texts |= {"jobs": repr(app.jobs()), "flow": repr(app.control.flow(old.stalled.id))}
                 if is_marked:
-                    texts |= {"no app": shell.ok("workers", "--json", DIBS_APP="").out}
+                    texts |= {"no app": shell.ok("workers", "--json", DIBS_APP=None).out}
                 note = app.job(running).info().progress.note
 
             assert not leaks(texts)

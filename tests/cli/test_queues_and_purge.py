@@ -34,7 +34,7 @@ def test_a_command_that_only_reads_creates_no_database(shell: Shell, command: st
     said = shell.refused(*command.split(), code=1)
 
     assert f"There is no database {shell.directory}/queue.db." in said
-    assert said == shell.refused(*command.split(), "--url", "sqlite:///queue.db", DIBS_URL="", code=1)
+    assert said == shell.refused(*command.split(), "--url", "sqlite:///queue.db", DIBS_URL=None, code=1)
     assert set(shell.directory.iterdir()) == before
 
 

@@ -95,7 +95,9 @@ def test_a_burst_does_not_wait_for_what_is_paused(rabbit_shell: Shell) -> None:
 def test_without_an_app_and_a_ledger_it_must_be_told_the_queue(rabbit_shell: Shell, command: str) -> None:
     url = f"{rabbit_shell.env['DIBS_URL']}?ledger=off"
 
-    assert "can't list its queues. Name a queue" in rabbit_shell.refused(*command.split(), DIBS_APP="", DIBS_URL=url)
+    assert "can't list its queues. Name a queue" in rabbit_shell.refused(
+        *command.split(), DIBS_APP=None, DIBS_URL=url
+    )
 
 
 def test_queues_that_nobody_names_are_known_from_the_ledger(rabbit_shell: Shell) -> None:

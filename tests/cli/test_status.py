@@ -56,14 +56,6 @@ def test_a_probe_names_the_queues_that_nobody_consumes(shell: Shell) -> None:
         assert shell.ok("status", "--app", "tasks:app").out.endswith("without consumers: fragile, plain\n")
 
 
-def test_a_probe_does_not_warn_of_an_empty_variable(shell):
-    shell.env["DIBS_URL"] = ""
-    shell.ok("send", "q", "x")
-
-    assert [shell.dibs("status", flag).err for flag in ("--check", "--json")] == ["", ""]
-    assert "DIBS_URL is set but empty" in shell.dibs("status").err
-
-
 def test_without_an_app_all_queues_of_the_file_are_meant_and_a_worker_there_must_be(shell: Shell) -> None:
     shell.make_empty()
     assert shell.dibs("status", "--check").code == 9

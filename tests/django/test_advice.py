@@ -41,13 +41,6 @@ def test_an_error_names_the_setting_that_chose_the_file(project, options, variab
     assert f"Name another file in {setting}," in project.manage("dibs", "queues", code=1)
 
 
-def test_an_empty_variable_is_logged_once(project):
-    project.configure("backend['OPTIONS'] = {}")
-    project.env["DIBS_URL"] = ""
-
-    assert project.manage("check").count("DIBS_URL is set but empty") == 1
-
-
 def test_errors_in_the_web_process_name_the_setting_and_manage_py(project):
     found = project.shell("""
         from dibs import DibsError

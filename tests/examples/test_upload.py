@@ -1,5 +1,6 @@
 """`examples/upload` under uvicorn, in a real browser."""
 
+import os
 import socket
 import subprocess
 import sys
@@ -19,7 +20,8 @@ def url(tmp_path):
     command = [sys.executable, "-m", "uvicorn", "--app-dir", ROOT / "examples/upload", "uploads:api"]
     with socket.create_server(("127.0.0.1", 0)) as listener:
         command += ["--timeout-graceful-shutdown", "1", "--fd", str(listener.fileno())]
-        with subprocess.Popen(command, cwd=tmp_path, pass_fds=[listener.fileno()]) as server:
+        env = os.environ | {"DIBS_URL": "sqlite:///dibs.db"}
+        with subprocess.Popen(command, cwd=tmp_path, env=env, pass_fds=[listener.fileno()]) as server:
             yield f"http://127.0.0.1:{listener.getsockname()[1]}"
             server.terminate()
 

@@ -122,7 +122,7 @@ HANGING_ASYNC = """
 def drain(project, slots, **more):
     """Run all jobs, and return what each run has seen, in the order of their starts."""
     arguments = ("jobs:app", "--burst", "-p", "1", "-c", str(slots))
-    env = {"DIBS_URL": "", "PYTHONPATH": str(ROOT), **more}
+    env = {"PYTHONPATH": str(ROOT), **more}
     folder = project.folder
     with Worker(
         *arguments, directory=folder / "logs", env=env, cwd=folder, module="tests.support.batching"

@@ -109,7 +109,6 @@ def test_a_worker_raises_its_limit_of_open_files_for_its_executors(project):
     ran = subprocess.run(
         [sys.executable, "-m", "dibs", "worker", "jobs:app", "-p", "3", "--burst"],
         cwd=project.folder,
-        env=os.environ | {"DIBS_URL": ""},
         preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (20, hard)),
         check=False,
     )

@@ -106,7 +106,6 @@ def test_a_worker_in_the_background_of_a_terminal_with_tostop_logs_each_job(proj
         stdout=subprocess.PIPE,
         stderr=terminal,
         cwd=project.folder,
-        env=os.environ | {"DIBS_URL": ""},
         start_new_session=True,
     ) as shell:
         worker = int(shell.stdout.readline())
@@ -118,11 +117,3 @@ def test_a_worker_in_the_background_of_a_terminal_with_tostop_logs_each_job(proj
             os.close(terminal)
 
     assert b"the last executor stays" not in shown
-
-
-def test_an_empty_variable_is_logged_once_if_the_app_names_no_broker(project):
-    (project.folder / "jobs.py").write_text(
-        "from dibs import Dibs\napp = Dibs()\napp.task(name='work')(lambda: None)"
-    )
-
-    assert project.burst("-p", "2", DIBS_URL="").count("DIBS_URL is set but empty") == 1

@@ -121,8 +121,8 @@ def test_state_is_not_restored_under_a_job_that_still_uses_it(project):
     assert "run this task with -c 1 state=working directory task=jobs.long" in worker.log
 
 
-@pytest.mark.parametrize("url", ["", "sqlite:///dibs.db"])
-def test_all_processes_of_a_worker_use_one_database(project, url):
+@pytest.mark.parametrize("env", [{}, {"DIBS_URL": "sqlite:///dibs.db"}], ids=["default", "relative"])
+def test_all_processes_of_a_worker_use_one_database(project, env):
     project.write("""
         if (HOME / "scratch").exists():
             os.chdir(HOME / "scratch")
@@ -142,7 +142,7 @@ def test_all_processes_of_a_worker_use_one_database(project, url):
             return "indexed"
     """)
 
-    with project.worker("--max-jobs", "3", DIBS_URL=url) as worker:
+    with project.worker("--max-jobs", "3", **env) as worker:
         executor = project.call("unpack", "first")
         assert list((project.folder / "scratch").iterdir()) == []
         until(lambda: executor not in worker.executors)

@@ -80,7 +80,7 @@ def test_lines_of_executors_their_threads_and_the_supervisor_stay_whole(project,
         project.enqueue("load", number)
     reader, writer = pipe
     command = [sys.executable, "-m", "dibs", "worker", "jobs", "-p", "2", "-c", "2", "--burst", "--log", "json"]
-    env = os.environ | {"DIBS_URL": "", "PYTHONUNBUFFERED": unbuffered}
+    env = os.environ | {"PYTHONUNBUFFERED": unbuffered}
     data = b""
 
     with subprocess.Popen(command, stdout=writer, stderr=writer, cwd=project.folder, env=env):

@@ -105,7 +105,8 @@ def parse(url: str) -> Address:
     name, separator, rest = _clean(url).partition("://")
     name = name.lower()
     if not separator:
-        raise BadURL(f"A broker URL must begin with a scheme, as in {_list_examples()}; this one has none.")
+        lack = "has none" if name else "is empty"
+        raise BadURL(f"A broker URL must begin with a scheme, as in {_list_examples()}; this one {lack}.")
     if (bare := name.partition("+")[0]) in SCHEMES and re.fullmatch(SCHEMES[bare].suffix, name[len(bare) :]):
         name = bare
     if (scheme := SCHEMES.get(name)) is None:

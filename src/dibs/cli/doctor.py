@@ -13,7 +13,7 @@ import msgspec
 from dibs.app import Dibs
 from dibs.brokers import connect
 from dibs.brokers.contract import Queue
-from dibs.cli.input.arguments import add_broker, add_json, read_queue, require_shared
+from dibs.cli.input.arguments import add_broker, add_json, find_app, read_queue, require_shared
 from dibs.cli.input.padding import remove_padding
 from dibs.cli.output.printing import print_json
 from dibs.client.private_view import private_view
@@ -28,7 +28,6 @@ from dibs.tools.doctor.diagnosis import diagnose
 from dibs.tools.doctor.finding import Finding
 from dibs.tools.doctor.snapshot import DoctorSnapshot, add_management, gather
 from dibs.version import VERSION
-from dibs.worker.loading import load_app
 from dibs.worker.other_apps import find_other_apps
 
 #: The exit code if a problem was found.
@@ -217,7 +216,7 @@ def run(options: argparse.Namespace) -> int:
 def _examine(options: argparse.Namespace) -> DoctorSnapshot:
     """Gather the snapshot, through a broker that may create nothing."""
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # the findings report each error
-    app = load_app(options.app) if options.app else Dibs()
+    app = find_app(options)
     require_shared(options.url or app.url)
     broker = connect(
         state_of(app).connection.locate(options.url),

@@ -28,6 +28,7 @@ from dibs.errors import (
     ResultError,
     ResultNotKept,
     ResultPending,
+    UsageError,
 )
 from dibs.model.url import mask
 from dibs.text.escaping import visible
@@ -51,6 +52,7 @@ _NO_RESULT: tuple[tuple[type[ResultError], int], ...] = (
     (ResultPending, 7),
     (ResultNotKept, 8),
 )
+_NEVER_EMPTY = {"url": "--url", "app": "--app or DIBS_APP", "start": "--from", "end": "--to"}
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -69,6 +71,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 130
     complain = _log if getattr(options, "log", "text") == "json" else _complain
     try:
+        _refuse_empty(options)
         code = int(options.run(options))
         sys.stdout.flush()
         return code
@@ -88,6 +91,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         has_read_enough = is_reader_gone(error, sys.stdout)
         _drop_output()
         return 0 if has_read_enough else complain(error, 1)
+
+
+def _refuse_empty(options: argparse.Namespace) -> None:
+    """Raise `UsageError` for an empty value, as from an undefined variable, whose default would reach other jobs."""
+    for name, source in _NEVER_EMPTY.items():
+        if getattr(options, name, None) == "":
+            raise UsageError(f"{source} is empty. Give it a value, or leave it out.")
 
 
 def _escape(error: UnicodeError) -> tuple[str, int]:

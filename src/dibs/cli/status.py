@@ -16,7 +16,6 @@ from dibs.cli.input.arguments import add_broker, add_json, open_app, read_queue,
 from dibs.cli.output.formatting import clock_seconds, count, span
 from dibs.cli.output.location import describe_broker
 from dibs.cli.output.printing import print_json, print_note
-from dibs.client.state import state_of
 from dibs.errors import AccessRefused, BrokerError
 from dibs.model.names import check_queue_name
 from dibs.operations.reports.status import StatusSnapshot, gather_app_status
@@ -76,7 +75,6 @@ def run(options: argparse.Namespace) -> int:
     for name in options.names:
         check_queue_name(name)
     with open_app(options, timeout=_TIMEOUT + sockets.REFUSAL_DELAY) as app:
-        state_of(app).connection.is_probe = options.check or options.json
         wanted = set(options.names) or set(app.queue_names)
         require_queues(app, wanted)
         snapshot = gather_app_status(app, options.names)
@@ -104,7 +102,7 @@ def _pending_line(snapshot: StatusSnapshot, wanted: set[str], options: argparse.
     pending = sum(
         info.pending or 0 for info in snapshot.queues if info.delayed and (not wanted or info.name in wanted)
     )
-    listing = command("jobs", state="pending", app=options.app or None, url=options.url)
+    listing = command("jobs", state="pending", app=options.app, url=options.url)
     return f"pending in flows: {pending:,} of the delayed jobs. To list them: {listing}" if pending else ""
 
 
@@ -118,7 +116,7 @@ def _find_stuck(app: Dibs, snapshot: StatusSnapshot, wanted: set[str]) -> Stuck:
 
 
 def _stuck_lines(stuck: Stuck, now: int, options: argparse.Namespace) -> Iterator[str]:
-    suggest = partial(command, app=options.app or None, url=options.url)
+    suggest = partial(command, app=options.app, url=options.url)
     if stuck.oldest is not None and stuck.is_wait_notable(now):
         queue = stuck.oldest.queue
         waited = f"oldest waiting job: {span(now - stuck.oldest.since)}"

@@ -13,7 +13,8 @@ from dibs.brokers import connect, read
 from dibs.brokers.contract import Broker
 from dibs.brokers.schemes import SCHEMES, Scheme
 from dibs.client.backlog import Backlog
-from dibs.errors import AccessRefused, BadOption, StoreUnusable
+from dibs.client.default_file import default_url
+from dibs.errors import AccessRefused, BadOption, BadURL, StoreUnusable
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.url import Address, Login, mask, of_file
 from dibs.system.forks import PerProcess
@@ -22,8 +23,6 @@ from dibs.text.escaping import trimmed
 
 #: In seconds. SQLite counts its timeout in 31 bits of milliseconds.
 _LONGEST_TIMEOUT = 24 * 86400.0
-#: Docker Compose passes a variable that is not defined as an empty one.
-EMPTY_VARIABLE = "DIBS_URL is set but empty, so the broker is {}. Set it to a URL, or remove it."
 #: Returns the address for a URL and its parts.
 Locator = Callable[[str, Address], Address]
 
@@ -42,7 +41,7 @@ class LazyBroker:
     """An app's broker and its settings. Thread-safe.
 
     Args:
-        url: the broker; else `$DIBS_URL`, else `sqlite:///dibs.db` in the working directory. See `create_default`.
+        url: the broker; else `$DIBS_URL`, else the file `dibs.db` in `home`. See `create_default`.
         namespace, handover_timeout, may_declare: see `dibs.brokers.connect`.
         locator: adds the app's login to an address.
 
@@ -77,8 +76,8 @@ class LazyBroker:
         self._has_warned = False
         #: True for a command without an app, which shows the queues of every namespace in an SQLite file.
         self.shows_all_apps = False
-        #: True for a health check. Its output names the broker, and cron would mail a warning after every run.
-        self.is_probe = False
+        #: The directory of the default file. None is the working directory.
+        self.home: str | None = None
         #: The given URL, resolved against the working directory of that moment.
         self._address: Address | None = None if url is None else read(url)
 
@@ -87,9 +86,7 @@ class LazyBroker:
         """The broker's URL, with its password."""
         if self._broker is not None:
             return self._used_url
-        if url := self._named_url():
-            return url
-        return of_file(os.path.abspath("dibs.db"))  # noqa: PTH100 -- pathlib is not imported yet, as often as not
+        return self._named_url() or default_url(self.home)
 
     @property
     def address(self) -> Address:
@@ -171,11 +168,12 @@ class LazyBroker:
     def use(self, url: str | None, *, may_create: bool | None, timeout: float) -> None:
         """Switch to another broker or change its settings. See `Dibs.use`."""
         timeout = check_seconds("timeout", timeout, 0, float("inf"), "0 seconds or more")
+        address = None if url is None else read(url)
         with self._lock.get():
             self.close()
             self._broker = self._used_address = None
-            if url:
-                self._given_url, self._address = url, read(url)
+            if address is not None:
+                self._given_url, self._address = url, address
             self._handover_timeout = min(self._handover_timeout, timeout)
             if may_create is not None:
                 self._may_create = may_create
@@ -185,18 +183,10 @@ class LazyBroker:
         if self._broker is not None:
             self._broker.close()
 
-    def describe_empty_variable(self) -> str | None:
-        """Return a warning if the default file is used although `DIBS_URL` is set."""
-        if self._named_url() or "DIBS_URL" not in os.environ:
-            return None
-        return EMPTY_VARIABLE.format(self.url)
-
-    def _named_url(self) -> str:
-        return self._given_url or trimmed(os.environ.get("DIBS_URL", ""))
+    def _named_url(self) -> str | None:
+        return self._given_url or url_from_environment()
 
     def _connect(self) -> Broker:
-        if not self.is_probe and (warning := self.describe_empty_variable()):
-            notices.log(warning)
         is_named = bool(self._named_url())
         self._used_url = self.url
         self._used_address = self._address or read(self._used_url)
@@ -209,6 +199,19 @@ class LazyBroker:
             may_create=is_named if self._may_create is None else self._may_create,
             own_queues=None if self.shows_all_apps else (),
         )
+
+
+def url_from_environment() -> str | None:
+    """Return `DIBS_URL`, or None if it is not set.
+
+    Raises:
+        BadURL: it is empty, which is how Docker Compose and shells pass on a variable that is not defined.
+    """
+    if "DIBS_URL" not in os.environ:
+        return None
+    if not trimmed(os.environ["DIBS_URL"]):
+        raise BadURL("DIBS_URL is empty. Set it to the broker's URL, or unset it to use the file dibs.db.")
+    return trimmed(os.environ["DIBS_URL"])
 
 
 def _create(path: str) -> bool:

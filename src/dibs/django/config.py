@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import functools
 import os
 import sys
 import traceback
@@ -18,10 +17,9 @@ from django.utils.module_loading import import_string
 
 from dibs import BadOption, Dibs, TaskOptions, UsageError
 from dibs.brokers.url import advise_conversion, relative_to, scheme_of
-from dibs.client.connection import EMPTY_VARIABLE
+from dibs.client.connection import url_from_environment
 from dibs.django.databases import url_of
 from dibs.model.names import is_family
-from dibs.text import notices
 from dibs.text.spelling import did_you_mean
 
 #: False before Django 6.
@@ -29,9 +27,6 @@ HAS_TASKS = find_spec("django.tasks") is not None
 #: Whether the package `django-tasks` is the only reader of `TASKS` besides dibs.
 HAS_BACKPORT = not HAS_TASKS and find_spec("django_tasks") is not None
 MEMORY = "memory://"
-
-#: The settings are read many times.
-_log_once = functools.cache(notices.log)
 
 _APP_OPTIONS = {
     "namespace": str,
@@ -117,7 +112,7 @@ def _read(alias: str, queues: frozenset[str], options: Mapping[str, Any]) -> Con
 def _url_setting(alias: str, options: Mapping[str, Any], url: str) -> str:
     if database := options.get("database"):
         return f"DATABASES[{database!r}]" + "['NAME']" * scheme_of(url).is_file
-    if not options.get("url", "").strip() and os.environ.get("DIBS_URL", "").strip():
+    if "url" not in options and "DIBS_URL" in os.environ:
         return "DIBS_URL"
     return f"TASKS[{alias!r}]['OPTIONS']['url']"
 
@@ -139,16 +134,15 @@ def _read_options(options: object) -> dict[str, Any]:
         if value is not None and not isinstance(value, (int, float) if kind is float else kind):
             fix = f" {advise_conversion(value)}" * (name == "url")
             raise BadOption(f"The option {name!r} must be a {kind.__name__}, not {type(value).__name__}.{fix}")
+        if name in {"url", "database"} and isinstance(value, str) and not value.strip():
+            raise BadOption(f"The option {name!r} is empty. Give it a value, or None for the default broker.")
     return {name: value for name, value in options.items() if value is not None}
 
 
 def _own_url(given: str | None) -> str:
-    named = (given or "").strip() or os.environ.get("DIBS_URL", "").strip()
+    named = (given or "").strip() or url_from_environment()
     folder = Path(getattr(settings, "BASE_DIR", None) or project_directory()).absolute()
-    url = relative_to(named or "sqlite:///dibs.db", bytes(folder))
-    if not named and "DIBS_URL" in os.environ:
-        _log_once(EMPTY_VARIABLE.format(url))
-    return url
+    return relative_to(named or "sqlite:///dibs.db", bytes(folder))
 
 
 def _shared_url(options: Mapping[str, Any]) -> str:

@@ -68,6 +68,11 @@ class Origins:
         """Add the chain of the current call."""
         self.chains[import_chain()] = None
 
+    @property
+    def creator(self) -> str:
+        """The module that created the app."""
+        return next((chain[0] for chain in self.chains if chain), "")
+
 
 def import_chain() -> tuple[str, ...]:
     """Return the module that called dibs, then the modules that are being imported, from the inside out."""

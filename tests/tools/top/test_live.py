@@ -70,7 +70,7 @@ def busy(shell: Shell, start_worker: Callable[..., Worker]) -> tuple[Dibs, str]:
     shell.ok("enqueue", "tasks:app.fail")
     until(lambda: shell.counts("fragile").dead == 1)
     running = shell.ok("enqueue", "tasks:app.send", '"half way"').out.strip()
-    shell.ok("send", "other", "x", DIBS_APP="")
+    shell.ok("send", "other", "x", DIBS_APP=None)
     return app, running
 
 
@@ -208,7 +208,7 @@ def test_a_stop_gives_the_terminal_back_and_a_term_ends_it(shell: Shell, tmux: T
 
 
 def test_a_file_that_is_gone_is_told_and_a_new_one_is_shown(shell: Shell, tmux: Tmux) -> None:
-    shell.ok("send", "first", "x", DIBS_APP="")
+    shell.ok("send", "first", "x", DIBS_APP=None)
     tmux.type("dibs top --interval 0.3")
     tmux.wait("▸ first")
 
@@ -216,7 +216,7 @@ def test_a_file_that_is_gone_is_told_and_a_new_one_is_shown(shell: Shell, tmux: 
         path.rename(path.with_name(f"aside-{path.name}"))
     assert "first" in tmux.wait(r"showing data from(.*\n)+.*removed\s+or\s+replaced")
 
-    shell.ok("send", "second", "x", DIBS_APP="")
+    shell.ok("send", "second", "x", DIBS_APP=None)
     tmux.wait("▸ second +1 ")
     assert "first" not in tmux.wait("showing data from", gone=True)
 

@@ -92,7 +92,7 @@ def test_a_probe_sees_busy_workers_and_a_server_that_hangs(
 
     checked = shell.dibs("status", "--check", "--json")
     assert (checked.code, checked.json()["without_consumers"], checked.json()["workers"]) == (0, [], 1)
-    assert "can't list" in shell.refused("status", "--check", DIBS_APP="")
+    assert "can't list" in shell.refused("status", "--check", DIBS_APP=None)
 
     rabbit_node.freeze()
     try:

@@ -37,7 +37,7 @@ _LARGEST_COUNT = 10**15
 
 def add_broker(parser: argparse.ArgumentParser) -> None:
     """Add the options that select the broker."""
-    parser.add_argument("--url", help="broker URL (default: the app's URL, $DIBS_URL or sqlite:///dibs.db)")
+    parser.add_argument("--url", help="broker URL (default: the app's URL, $DIBS_URL or dibs.db)")
     parser.add_argument(
         "--app", default=os.environ.get("DIBS_APP"), help="the app as module:app (default: $DIBS_APP)"
     )
@@ -104,6 +104,15 @@ def add_yes(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
 
 
+def find_app(options: argparse.Namespace) -> Dibs:
+    """Return the named app, or an app without tasks whose default file is in the working directory."""
+    if options.app:
+        return load_app(options.app)
+    app = Dibs()
+    state_of(app).connection.home = None
+    return app
+
+
 @contextmanager
 def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues: bool = False) -> Iterator[Dibs]:
     """Yield the named app, or an app without tasks, and close it afterwards.
@@ -113,16 +122,18 @@ def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues
     Args:
         options: the command's options.
         timeout: seconds to wait for the broker.
-        enqueues: create a missing file. Other commands must not, or a typo would look like an empty broker.
+        enqueues: create a missing file that a URL or the app names. Other commands must not, or a typo would look
+            like an empty broker.
 
     Raises:
         UsageError: the broker exists only in this process.
     """
     logging.getLogger("dibs").addHandler(logging.NullHandler())  # a failure is raised, so it needs no log line
-    app = load_app(options.app) if options.app else Dibs()
+    app = find_app(options)
     state_of(app).connection.shows_all_apps = not options.app
     state_of(app).is_in_command = True
-    app.use(options.url, may_create=None if enqueues else False, patience=timeout)
+    is_guess = not (options.app or options.url or "DIBS_URL" in os.environ)  # no worker may look in this directory
+    app.use(options.url, may_create=None if enqueues and not is_guess else False, patience=timeout)
     warnings = logging.StreamHandler()
     warnings.setFormatter(logging.Formatter("dibs: %(message)s"))
     if not logging.getLogger().handlers:  # else the app has configured logging, and shows them itself
@@ -137,7 +148,7 @@ def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues
         error.args = (with_broker(str(error), app), *error.args[1:])
         raise
     except StoreUnusable as error:
-        if not enqueues and not os.environ.get("DIBS_URL"):  # the default file is only a guess
+        if is_guess:
             error.args = (str(error) + broker_advice(options), *error.args[1:])
         raise
     finally:
