@@ -657,7 +657,7 @@ class Dibs:
             timeout: seconds after which a long search returns a partial page with `is_cut`; None for no limit.
                 A broker that is silent until then, and for at least two seconds, causes a `BrokerError`.
             filters: `status` (one or several), `queue`, `task` (its full name), `reason` (of death), `error` (the id
-                of a group of errors), `tags` (a dict; a value that ends in `*` is a prefix), and `since` and `until`
+                of a group of errors), `tags` (a dict; each value is exact, or a `Prefix`), and `since` and `until`
                 (enqueued, started or ended between them; each is an aware datetime, or an age as seconds or a
                 timedelta).
 
