@@ -26,6 +26,7 @@ from dibs.current import CurrentJob, message_of, watch_here
 from dibs.execution.hooks import Around, Integration
 from dibs.model.message import Message
 from dibs.model.options import find_snooze
+from dibs.model.passwords import sealed
 from dibs.outcome import Retry
 from dibs.text.commands import install_command
 
@@ -135,6 +136,7 @@ class Tracing:
         return attributes if message.task is None else {**attributes, "dibs.task": message.task}
 
 
+@sealed
 def _describe(url: str) -> dict[str, str | int]:
     """Return what system it is, by its older and its present name, and the server where it is known which one."""
     address = parse(url)

@@ -7,11 +7,13 @@ from collections.abc import Collection
 from dibs.brokers.contract import Broker
 from dibs.brokers.schemes import SCHEMES, BrokerSettings
 from dibs.brokers.url import read
+from dibs.model.passwords import sealed
 from dibs.model.url import Address
 
 __all__ = ["connect", "read"]
 
 
+@sealed
 def connect(
     url: str | Address,
     *,

@@ -9,7 +9,8 @@ import msgspec
 
 from dibs.brokers.schemes import SCHEMES, Scheme
 from dibs.errors import BadURL
-from dibs.model.url import SECRETS, Address
+from dibs.model.passwords import SECRETS, Hidden, hide_secrets, sealed
+from dibs.model.url import Address
 from dibs.text.commands import install_command
 from dibs.text.escaping import trimmed
 from dibs.text.spelling import did_you_mean
@@ -26,6 +27,7 @@ _AMBIGUOUS = (
 )
 
 
+@sealed
 def read(url: str) -> Address:
     """Return the parts of a URL, with checked options and absolute paths. Opens nothing.
 
@@ -34,13 +36,15 @@ def read(url: str) -> Address:
     """
     address = parse(url)
     scheme = SCHEMES[address.scheme]
+    is_ambiguous = False
     try:
         _check_options(address, scheme)
     except BadURL:
-        # The options may be half of a password.
-        if scheme.has_server and any("@" in value for value in address.options.values()):
-            raise BadURL(f"An option is unknown or invalid. {_AMBIGUOUS}") from None
-        raise
+        is_ambiguous = scheme.has_server and any("@" in value for value in address.options.values())
+        if not is_ambiguous:
+            raise
+    if is_ambiguous:  # the first error may quote half of a password, so it must not become the context
+        raise BadURL(f"An option is unknown or invalid. {_AMBIGUOUS}")
     if (driver := scheme.driver) is not None:
         from importlib.util import find_spec  # noqa: PLC0415 -- takes half a millisecond to import
 
@@ -60,6 +64,7 @@ def read(url: str) -> Address:
     return address
 
 
+@sealed
 def scheme_of(url: str) -> Scheme:
     """Return the table's row for a URL, or raise `BadURL` as `parse` does."""
     return SCHEMES[parse(url).scheme]
@@ -92,6 +97,7 @@ def advise_conversion(url: object) -> str:
     return "Pass str(url)."
 
 
+@sealed
 def parse(url: str) -> Address:
     """Return the parts of a broker URL. Blanks and quotes around it, and around its options, are ignored.
 
@@ -133,9 +139,9 @@ def parse(url: str) -> Address:
         default_port=scheme.port,
         hosts=tuple(_read_host(host.strip(), scheme, is_shown=is_host_shown) for host in hosts.split(",") if host),
         user=_unquote(user) if at else None,
-        password=_unquote(password) if colon else None,
+        password=Hidden(_unquote(password)) if colon else None,
         path=_unquote(path, errors="surrogateescape" if scheme.is_file else "replace") if slash else None,
-        options=options,
+        options=hide_secrets(options),
     )
     if scheme.is_file and (address.hosts or not address.path):
         raise BadURL(

@@ -23,6 +23,7 @@ from dibs.embedded.discovery import find_interpreter, worker_environment
 from dibs.embedded.protocol import DETACH, STOP, Launch, Startup, encode
 from dibs.embedded.recycling import is_recycled, is_replacement
 from dibs.model.backoff import Backoff
+from dibs.model.passwords import sealed
 from dibs.system.blocking import slices
 from dibs.system.children import start_detached
 from dibs.system.polling import is_readable
@@ -178,6 +179,7 @@ class Monitor:
             self._is_connecting = False
         return None
 
+    @sealed
     def _spawn(self, channel: socket.socket) -> subprocess.Popen[bytes]:
         # In its own session, so that Ctrl-C reaches only the host, which decides when the block ends.
         command = [self._python, "-P", "-m", "dibs.worker.embedded", str(channel.fileno())]

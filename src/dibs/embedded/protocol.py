@@ -26,6 +26,8 @@ class Launch(msgspec.Struct, frozen=True):
     tasks: tuple[str, ...]
     hooks: tuple[str, ...]
 
+    __repr__ = object.__repr__  # hides the URL
+
 
 class Startup(msgspec.Struct, frozen=True):
     """The progress or the result of the worker's start. Without any field, the worker is ready."""

@@ -15,6 +15,7 @@ from dibs.embedded.monitor import Monitor
 from dibs.embedded.protocol import Launch
 from dibs.errors import BadOption, UsageError
 from dibs.functions.module import Origins
+from dibs.model.passwords import sealed
 from dibs.model.serialization.numpy_scalars import from_numpy
 from dibs.process.threads import resolve, wrap_future
 
@@ -22,6 +23,7 @@ from dibs.process.threads import resolve, wrap_future
 class EmbeddedWorker:
     """Runs a worker for the duration of a `with` or `async with` block."""
 
+    @sealed
     def __init__(
         self,
         app: object,
@@ -68,6 +70,7 @@ class EmbeddedWorker:
             with self._abort_on_error(monitor):
                 await _in_default_executor(monitor.stop)
 
+    @sealed
     def _start(self) -> Monitor | None:
         if self._monitor is not None:
             raise UsageError("This worker is already running. Call app.worker() again for a second one.")

@@ -8,13 +8,13 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from dibs.model.passwords import SECRETS
+
 #: A login with a password, in a URL inside a text.
 _LOGIN = r"(://[^\s/:'\"]*):\S*@"
 _SERVER = r"(?:amqps?|(?:postgres(?:ql)?|postgis|pg?sql|timescale(?:gis)?)(?:\+\w{1,20})?)://"
 #: As `_LOGIN`, for a password with blanks: up to the line's last '@', unless a port or a mask follows the colon.
 _LOGIN_WITH_BLANKS = rf"(?i)({_SERVER}[^\s/:'\"\[]*):(?!\*\*\*@|\d{{1,5}}[/,:\s]| )(?:(?!{_SERVER}).)*@(?=[\w\[%/])"
-#: The options whose values are secret.
-SECRETS = ("password", "sslpassword", "oauth_client_secret")
 #: A secret among a URL's options, or in libpq's `name=value` form. A quote ends it only at the end of a word, and an
 #: '&' only before another option.
 _HIDDEN_OPTION = rf"(\b(?:{'|'.join(SECRETS)})=)(?:[^\s&'\"]|&(?!\w+=)|['\"](?![\s),.:;\]]|$))+"
@@ -32,6 +32,7 @@ class Address(msgspec.Struct, frozen=True, kw_only=True):
     #: The name and port of each host, in the order given. None means `default_port`.
     hosts: tuple[tuple[str, int | None], ...] = ()
     user: str | None = None
+    #: `Hidden`, as are the secrets among `options`.
     password: str | None = None
     #: The text after the slash that follows the hosts; None without a slash.
     path: str | None = None

@@ -10,10 +10,12 @@ import datetime as dt
 import logging
 import re
 import sys
+from traceback import format_exception
 from types import TracebackType
 
 import msgspec
 
+from dibs.model.url import mask
 from dibs.text.escaping import ascii_json, visible
 from dibs.text.logformat import is_own, own_detail
 
@@ -29,7 +31,8 @@ def log_as_json() -> None:
 
 
 def _log_fault(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
-    logging.getLogger("dibs.worker").critical("worker ended with an unexpected error", exc_info=(kind, error, trace))
+    details = {"traceback": mask("".join(format_exception(kind, error, trace)).rstrip())}
+    logging.getLogger("dibs.worker").critical("worker ended with an unexpected error", extra=details)
 
 
 class JsonFormatter(logging.Formatter):

@@ -68,6 +68,8 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     path: tuple[bytes, ...] = ()
     imports: tuple[str, ...] = ()
 
+    __repr__ = object.__repr__  # hides the URL
+
     def __post_init__(self) -> None:
         self._check_queues()
         self._check_max_idle()

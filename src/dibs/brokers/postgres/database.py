@@ -18,6 +18,7 @@ from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.postgres.statements.jobs import with_unlisted
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, StoreUnusable
 from dibs.model.diagnostics import OutdatedEnqueue
+from dibs.model.passwords import hide_secrets
 from dibs.model.url import Address
 from dibs.system import tcp
 from dibs.text import notices
@@ -162,7 +163,7 @@ class Database:
         """
         began, timeout = time.monotonic(), self.timeout if timeout is None else timeout
         silence = _SILENCE if silence is None else silence
-        given = {**self.options, **({} if self._address.login is None else self._address.login())}
+        given = self.options | hide_secrets({} if self._address.login is None else self._address.login())
         options = _complete(given, timeout, silence)
         settings = {"lock_timeout": str(max(1, round(min(lock_timeout, self.timeout) * 1000)))}
         if role := options.pop("role", None):  # not a parameter of the login, which a pooler would refuse

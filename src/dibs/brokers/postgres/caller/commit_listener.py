@@ -15,6 +15,7 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from dibs.brokers.postgres.caller.connection import adopt
+from dibs.model.passwords import sealed
 
 Action = Callable[[], object]
 
@@ -53,6 +54,7 @@ class CommitListener:
             while self._connections:
                 self._connections.popitem()[1].close()
 
+    @sealed
     def _listen(self, conninfo: str) -> None:
         if conninfo not in self._connections:
             connection = self._connections[conninfo] = psycopg.connect(conninfo, autocommit=True)

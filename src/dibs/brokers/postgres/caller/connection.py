@@ -16,6 +16,7 @@ from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import tuple_row
 
 from dibs.errors import UsageError
+from dibs.model.passwords import Hidden, hide_secrets
 from dibs.process.lending import Lent
 
 #: The supported drivers, by their names in SQLAlchemy.
@@ -51,19 +52,12 @@ class CallerConnection(NamedTuple):
     def login(self) -> dict[str, Any]:
         """The host, port, dbname, user and password with which it connected."""
         if hasattr(self.driver, "info"):
-            return {name: getattr(self.driver.info, name) for name in ("host", "port", "dbname", "user", "password")}
+            names = ("host", "port", "dbname", "user", "password")
+            return hide_secrets({name: getattr(self.driver.info, name) for name in names})
         address, given = self.driver._addr, self.driver._params  # noqa: SLF001 -- asyncpg has no public way
         host, port = address.rsplit("/.s.PGSQL.", 1) if isinstance(address, str) else address
-        return {"host": host, "port": port, "dbname": given.database, "user": given.user, "password": given.password}
-
-
-class _Hidden(str):
-    """A parameter that SQLAlchemy's log and errors do not show. It contains the jobs' arguments."""
-
-    __slots__ = ()
-
-    def __repr__(self) -> str:
-        return "<hidden by dibs>"
+        password = given.password and Hidden(given.password)
+        return {"host": host, "port": port, "dbname": given.database, "user": given.user, "password": password}
 
 
 def adopt(given: object) -> CallerConnection:
@@ -171,7 +165,7 @@ def _is_in_transaction(driver: Any) -> bool:
 def _fetch_sqlalchemy(connection: Any, statement: str, text: str) -> Any:
     if connection.dialect.paramstyle != "numeric_dollar":
         statement = _to_format(statement)
-    return connection.exec_driver_sql(statement, (_Hidden(text),)).scalar_one()
+    return connection.exec_driver_sql(statement, (Hidden(text),)).scalar_one()  # its errors show parameters
 
 
 def _fetch_psycopg(connection: Any, statement: str, text: str) -> Any:

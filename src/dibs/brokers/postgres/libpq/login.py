@@ -26,6 +26,7 @@ from psycopg.pq.misc import find_libpq_full_path
 
 from dibs.brokers.postgres.libpq.hosts import Hosts, Server
 from dibs.errors import AccessRefused, BadURL, BrokerError, BrokerUnavailable
+from dibs.model.passwords import sealed
 from dibs.process.deadlines import limited
 from dibs.system.forks import at_fork
 from dibs.system.libraries import find_function
@@ -139,7 +140,7 @@ class _Search:
         if _kind_of(self.failures.get(server, "")) is not None:  # a wrong password is sent only once
             return None
         login = self.unreached.pop(server, None) or self.kept.pop(server, None)
-        login = login or Login(conninfo.make_conninfo("", **attempt), timeout)
+        login = login or Login(attempt, timeout)
         if (failure := login.complete(self._turn)) is None:
             return login.libpq
         if not login.is_closed:
@@ -157,8 +158,9 @@ def abandon(begun: Begun) -> None:
 class Login:
     """One attempt at one server, which has `timeout` seconds for it."""
 
-    def __init__(self, parameters: str, timeout: float) -> None:
-        self.libpq = pq.PGconn.connect_start(parameters.encode())
+    @sealed
+    def __init__(self, parameters: ConnDict, timeout: float) -> None:
+        self.libpq = pq.PGconn.connect_start(conninfo.make_conninfo("", **parameters).encode())
         self.is_closed = False
         self._timeout = timeout
         self._deadline = time.monotonic() + timeout

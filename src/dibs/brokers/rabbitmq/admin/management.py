@@ -20,6 +20,7 @@ import msgspec
 from dibs.brokers.rabbitmq.amqp import login
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.model.diagnostics import ManagementDiagnostics, PolicyDiagnostics
+from dibs.model.passwords import sealed
 from dibs.model.url import Address
 
 #: Seconds for one answer.
@@ -72,6 +73,7 @@ class _Health(msgspec.Struct, frozen=True):
     alarms: list[dict[str, object]] = []
 
 
+@sealed
 def ask(address: Address, url: str | None, names: Names, queues: Collection[str]) -> ManagementDiagnostics | str:
     """Return the diagnostics of `queues` (their full names) and dibs' own queues, or the reason why there are none.
 

@@ -13,6 +13,7 @@ import pika
 from dibs.brokers.rabbitmq.url_options import HEARTBEAT
 from dibs.errors import BadURL, BrokerError
 from dibs.model.names import CALL_THREAD
+from dibs.model.passwords import Hidden
 from dibs.model.url import Address, Login
 from dibs.process.threads import Pool
 
@@ -55,7 +56,7 @@ async def with_password(given: pika.ConnectionParameters, login: Login | None) -
     # User code must not find an event loop. The shared threads may all be waiting for this login.
     context, threads = contextvars.copy_context(), Pool(CALL_THREAD, is_daemon=False, keeps_idle=False)
     try:
-        password = (await threads.run(lambda: context.run(login)))["password"]
+        password = await threads.run(lambda: Hidden(context.run(login)["password"]))
     except BrokerError as error:
         raise ConnectionError(str(error)) from error
     renewed = copy.copy(given)
