@@ -41,6 +41,7 @@ from dibs.model.lazy_types import lazy_type
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name
 from dibs.model.options import Options, Policy, TaskOptions, split_options
+from dibs.model.passwords import sealed
 from dibs.outcome import FannedOut, Outcome
 from dibs.process.deadlines import within
 from dibs.schedules.rules import Cron, Every
@@ -90,6 +91,7 @@ class Dibs:
     #: See `set_framework`.
     _app_framework: Framework | None = None
 
+    @sealed
     @migration_hints.explain_options
     def __init__(
         self,
@@ -752,6 +754,7 @@ class Dibs:
         """The broker's URL, with its password. To show the broker, use `broker.location`."""
         return self._app_state.connection.url
 
+    @sealed
     def use(self, url: str | None = None, *, may_create: bool | None = None, patience: float = math.inf) -> None:
         """Switch to another broker. `memory://` gives an empty one each time, for the next test.
 

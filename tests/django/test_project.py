@@ -34,7 +34,7 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     others |= {"dibs.app", "dibs.client.state"}  # the transactions, the login and `before_save`
     others.add("dibs.functions.annotations")  # finds a `Secret`, which Django's `@task` cannot take
     others.add("dibs.task")  # the alias `AnyTask`
-    others.add("dibs.text.notices")  # the warning about an empty DIBS_URL
+    others.add("dibs.model.passwords")  # keeps them out of errors
     assert ours == {*others, *for_names, *for_flows, *for_systems, *for_logins}
     assert private.intersection(re.findall(r"(?:\.|def )(_\w+)", source)) == set()
     exempt = [line for line in source.splitlines() if "SLF001" in line]  # ruff refuses other objects' private members

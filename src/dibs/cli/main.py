@@ -30,6 +30,7 @@ from dibs.errors import (
     ResultPending,
     UsageError,
 )
+from dibs.model.passwords import sealed
 from dibs.model.url import mask
 from dibs.text.escaping import visible
 from dibs.version import VERSION
@@ -55,10 +56,13 @@ _NO_RESULT: tuple[tuple[type[ResultError], int], ...] = (
 _NEVER_EMPTY = {"url": "--url", "app": "--app or DIBS_APP", "start": "--from", "end": "--to"}
 
 
+@sealed
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
     # Skips Python's garbage collection at exit, which takes a fifth of a short command's time.
     atexit.register(gc.freeze)
+    if sys.excepthook is sys.__excepthook__:
+        sys.excepthook = _print_fault
     sys.stdout, sys.stderr = sys.stdout or _nowhere(), sys.stderr or _nowhere()
     codecs.register_error("dibs-escape", _escape)
     for stream in (sys.stdout, sys.stderr):
@@ -98,6 +102,12 @@ def _refuse_empty(options: argparse.Namespace) -> None:
     for name, source in _NEVER_EMPTY.items():
         if getattr(options, name, None) == "":
             raise UsageError(f"{source} is empty. Give it a value, or leave it out.")
+
+
+def _print_fault(_kind: object, error: BaseException, _trace: object) -> None:
+    import traceback  # noqa: PLC0415 -- keeps `dibs --help` fast
+
+    print(mask("".join(traceback.format_exception(error))), end="", file=sys.stderr)
 
 
 def _escape(error: UnicodeError) -> tuple[str, int]:

@@ -16,6 +16,7 @@ from dibs.client.backlog import Backlog
 from dibs.client.default_file import default_url
 from dibs.errors import AccessRefused, BadOption, BadURL, StoreUnusable
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
+from dibs.model.passwords import sealed
 from dibs.model.url import Address, Login, mask, of_file
 from dibs.system.forks import PerProcess
 from dibs.text import notices
@@ -251,11 +252,15 @@ def make_locator(own_url: str | None, password: Callable[[], str] | None) -> Loc
 def refusing_on_error(login: Login, name: str) -> Login:
     """Return a login whose failure is an `AccessRefused` that begins with `name`."""
 
+    @sealed
     def call() -> Mapping[str, str]:
         try:
-            return login()
+            values = login()
+            if any("\ud800" <= sign <= "\udfff" for sign in "".join(values.values())):
+                raise ValueError("the login is not UTF-8 text")
         except Exception as error:
             raise AccessRefused(mask(f"{name} failed: {type(error).__name__}: {error}")) from error
+        return values
 
     return call
 

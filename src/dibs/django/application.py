@@ -38,6 +38,7 @@ from dibs.django.options import options_of
 from dibs.django.transactions import AtomicBlocks
 from dibs.job import check_calls
 from dibs.model.names import family_of
+from dibs.model.passwords import sealed
 from dibs.model.url import Address
 from dibs.task import AnyTask
 
@@ -152,6 +153,7 @@ class DjangoApp(Dibs):
         self.load_settings()
         super().queue(name, **options)
 
+    @sealed
     def use(self, url: str | None = None, **options: Any) -> None:
         self.load_settings()
         super().use(url, **options)

@@ -25,6 +25,7 @@ from dibs.django.registry import app_for
 from dibs.django.results import Result, new_result, read_result, update
 from dibs.django.runs import CURRENT_RUN
 from dibs.model.names import family_of
+from dibs.model.passwords import sealed
 from dibs.text.commands import shell
 
 log = logging.getLogger("dibs.producer")
@@ -49,6 +50,7 @@ class DibsBackend(BaseTaskBackend):
     supports_get_result = True
     supports_priority = True
 
+    @sealed
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         self._app = cast("TasksApp", app_for(alias))
         super().__init__(alias, {**params, "QUEUES": self._app.config.queues})

@@ -20,6 +20,7 @@ from dibs.brokers.url import advise_conversion, relative_to, scheme_of
 from dibs.client.connection import url_from_environment
 from dibs.django.databases import url_of
 from dibs.model.names import is_family
+from dibs.model.passwords import sealed
 from dibs.text.spelling import did_you_mean
 
 #: False before Django 6.
@@ -63,6 +64,7 @@ class Config:
     problem: str | None = None
 
 
+@sealed
 def read_config(alias: str) -> Config:
     """Return the settings of an alias. If it has no dibs backend, the defaults apply."""
     entry = entries()[alias] if is_dibs(alias) else {}

@@ -14,6 +14,7 @@ from django.db.utils import load_backend
 
 from dibs import BadOption
 from dibs.brokers.postgres.url_options import LIBPQ
+from dibs.model.passwords import sealed
 
 #: The `OPTIONS` that concern dibs' connections. The others are for Django, its backend or its driver.
 _FOR_LIBPQ = LIBPQ - {"client_encoding"}
@@ -21,6 +22,7 @@ _FOR_LIBPQ = LIBPQ - {"client_encoding"}
 _SETTINGS = {"dbname": "NAME", "user": "USER", "password": "PASSWORD", "host": "HOST", "port": "PORT"}
 
 
+@sealed
 def url_of(alias: str, database: Mapping[str, Any], own: Mapping[str, str] | None = None) -> str:
     """Return the URL for an entry of `DATABASES`, or raise `BadOption` if dibs cannot store jobs there.
 
@@ -75,7 +77,7 @@ def _postgres_url(database: Mapping[str, Any], own: Mapping[str, str]) -> str:
         options["options"] = f"{options.get('options', '')} {setting}".lstrip()
     parts = {name: options.pop(name, "") for name in _SETTINGS}
     parts |= {name: str(value) for name, setting in _SETTINGS.items() if (value := database.get(setting))}
-    user, password, name = (quote(parts[name], safe="") for name in ("user", "password", "dbname"))
+    user, password, name = (quote(parts[name], safe="", errors="replace") for name in ("user", "password", "dbname"))
     login = f"{user}:{password}@" if password else f"{user}@" if user else ""
     hosts, ports = parts["host"].split(","), parts["port"].split(",")
     if len(ports) == 1:

@@ -51,6 +51,8 @@ class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
     #: When the worker started, in ms since 1970.
     started: int | None = None
 
+    __repr__ = object.__repr__  # hides the URL
+
 
 class Start(msgspec.Struct, frozen=True, tag=1, array_like=True, gc=False):
     """One job of `Starts`. A supervisor of dibs 0.4 sends it as a frame, also to the executors of an upgrade."""
@@ -114,6 +116,8 @@ class Ready(msgspec.Struct, frozen=True, tag=4, array_like=True):
     #: In seconds. None keeps dead letters for ever.
     keep_dead: float | None = None
     private_tasks: list[str] = []
+
+    __repr__ = object.__repr__  # hides the URL
 
 
 class StartFailed(msgspec.Struct, frozen=True, tag=5, array_like=True):

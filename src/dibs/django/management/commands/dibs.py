@@ -24,6 +24,7 @@ from dibs.django.application import DjangoApp
 from dibs.django.config import is_dibs, is_test_run, project_directory, settings_module
 from dibs.django.registry import app_for
 from dibs.django.worker import LAUNCH_VARIABLE
+from dibs.model.passwords import sealed
 from dibs.system.children import replace_process
 from dibs.system.parent_watch import run_tethered
 from dibs.text.commands import MANAGE_VARIABLE
@@ -66,6 +67,7 @@ class Command(BaseCommand):
         self._is_from_shell = True
         super().run_from_argv(argv)
 
+    @sealed
     def handle(self, *args: str, **options: Any) -> None:
         """Run the command."""
         if not args or args[0] in {"-h", "--help"}:
