@@ -28,7 +28,7 @@ except ImportError:  # the released versions have other names for these internal
 #: `import *` leaves out the names that other libraries have too.
 PUBLIC_NAMES = [
     *dibs.__all__,
-    *(name for name in ("Chunk", "Secret", "StepInfo", "Stream", "step") if hasattr(dibs, name)),
+    *(name for name in ("Chunk", "Prefix", "Secret", "StepInfo", "Stream", "step") if hasattr(dibs, name)),
 ]
 
 

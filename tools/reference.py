@@ -60,7 +60,7 @@ _TOPICS = {
     "Streams": "Chunk",
     "Encrypted values": "Secret",
     "Hooks and consumers": "JobCall Header Message",
-    "Records of jobs": "Page Progress RunInfo StepInfo DeadLetter testing.EnqueuedJob",
+    "Records of jobs": "Page Prefix Progress RunInfo StepInfo DeadLetter testing.EnqueuedJob",
     "Schedules": "Schedules ScheduleInfo TickInfo",
     "Flows": "Ended FlowInfo FlowBox",
     "Queues and workers": "QueueInfo Forecast PausedTask WorkerInfo",

@@ -10,12 +10,12 @@ import timeit
 from contextlib import ExitStack, closing
 from functools import partial
 
-from dibs import Dibs
+from dibs import Dibs, Prefix
 
 _BATCH = 5000
 _SEARCHES = {
     "one order": {"tags": {"order_id": 4711}},
-    "prefix": {"tags": {"order_id": "47*"}},
+    "prefix": {"tags": {"order_id": Prefix("47")}},
     "a tenth of all jobs": {"tags": {"tenant": 1}},
     "two tags": {"tags": {"tenant": 1, "order_id": 4711}},
     "tag and status": {"tags": {"tenant": 1}, "status": "dead"},

@@ -52,6 +52,7 @@ from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob
 from dibs.model.message import Message
 from dibs.model.options import TaskOptions
+from dibs.model.selection import Prefix as Prefix
 from dibs.outcome import (
     Bury,
     Cancelled,
@@ -132,7 +133,8 @@ else:  # a type checker that saw `__getattr__` would accept every misspelled nam
 
 __version__ = _VERSION
 
-# `Secret`, `Stream`, `Chunk`, `StepInfo` and `step` are public too, but `import *` must not replace a program's own.
+# `Secret`, `Stream`, `Chunk`, `Prefix`, `StepInfo` and `step` are public too, but `import *` must not replace a
+# program's own.
 __all__ = [
     "AccessRefused",
     "AppNotFound",

@@ -315,12 +315,12 @@ class Control:
         """End the pause of this task, if it is paused. On RabbitMQ, its jobs can take 30 seconds to start."""
         resume_task(self._broker, task, has_app=self._has_app())
 
-    def resume_limit(self, name: str, *, key: str | None = None) -> int:
+    def resume_limit(self, name: str, *, key: str | tuple[object, ...] | None = None) -> int:
         """End the pauses that `Retry(pause_limit=True)` has put on a limit's keys, and return their number.
 
         Args:
             name: the limit's name.
-            key: only this key, as `dibs limits` shows it: `'account="acme"'`, or just `"acme"`.
+            key: only the key with this value, such as `"acme"`. For a key with several parts, a tuple of the values.
 
         Raises:
             BadOption: the name or the key is empty or invalid.

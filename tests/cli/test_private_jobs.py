@@ -9,7 +9,7 @@ import httpx
 import pika
 import pytest
 
-from dibs import Every, JobFailed
+from dibs import Every, JobFailed, Prefix
 from dibs.dashboard.pages import PAGES
 from tests.dashboard.serving import served
 from tests.support.waiting import until
@@ -166,7 +166,7 @@ def test_no_command_page_or_search_shows_a_private_job(shell, shared_world, depl
 
 
 def assert_that_no_tag_matches(shell, app):
-    tags = {"word": "*"}
+    tags = {"word": Prefix("")}
     assert app.jobs(tags=tags).jobs == app.control.dead(tags=tags) == []
     assert app.control.cancel(tags=tags) == app.control.replay(tags=tags) == app.control.drop(tags=tags) == 0
     assert app.control.retry(tags=tags) == 0

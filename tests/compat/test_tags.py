@@ -6,7 +6,7 @@ from subprocess import PIPE, Popen
 
 import pytest
 
-from dibs import Dibs
+from dibs import Dibs, Prefix
 from dibs.model.message import new_id
 from tests.compat.releases import PYTHONS
 from tests.compat.versions import APP, Version
@@ -25,7 +25,7 @@ def test_tags_survive_the_old_version_and_go_with_the_jobs_that_it_removes(share
         )
 
         def tagged(status=None):
-            return sorted(found(app, status=status, tags={"key": "k*"}))
+            return sorted(found(app, status=status, tags={"key": Prefix("k")}))
 
         with old.worker():
             second_try.using(id="retried").enqueue("k1")
@@ -68,4 +68,4 @@ def test_both_versions_can_use_one_index_file_at_the_same_time(shared_world, tmp
         assert found(app, tags={"key": 1}) == [first.id]
         second = work.enqueue(2)
         until(lambda: old_knows(second))
-        assert found(app, tags={"key": "*"}) == [second.id, first.id]
+        assert found(app, tags={"key": Prefix("")}) == [second.id, first.id]

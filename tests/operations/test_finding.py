@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs import BadOption, Dibs
+from dibs import BadOption, Dibs, Prefix
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.finding import JobSearch
 from tests.support.searching import add_tasks, send
@@ -36,11 +36,11 @@ def test_arguments_match_as_tags_do(app):
     send(app, "plain", None)
 
     assert search(app, {"customer_id": "7"})[0] == [tagged, text, number]
-    assert search(app, {"customer_id": "*"})[0] == [tagged, longer, text, number]
+    assert search(app, {"customer_id": Prefix("")})[0] == [tagged, longer, text, number]
     assert search(app, {"customer_id": "7", "urgent": "true"})[0] == [tagged, text]
-    assert search(app, {"text": 'é"*'})[0] == [text]
-    assert search(app, {"customer_id": "7*"}, status="delayed")[0] == [longer]
-    assert search(app, {"customer_id": "7*"}, status="ready", task="plain")[0] == [text, number]
+    assert search(app, {"text": Prefix('é"')})[0] == [text]
+    assert search(app, {"customer_id": Prefix("7")}, status="delayed")[0] == [longer]
+    assert search(app, {"customer_id": Prefix("7")}, status="ready", task="plain")[0] == [text, number]
     assert search(app, {"customer_id": "7"}, status="running")[0] == []
     assert [info.id for info in app.jobs(tags={"customer_id": 7}).jobs] == [tagged]
 
@@ -69,7 +69,10 @@ def test_a_private_job_gives_the_same_answer_to_every_guess(app):
     send(app, "secret", 7, urgent=True)
 
     for tasks in (None, {}):
-        answers = [search(app, tags, tasks=tasks) for tags in ({"customer_id": "7*"}, {"1": "8"}, {"urgent": "*"})]
+        answers = [
+            search(app, tags, tasks=tasks)
+            for tags in ({"customer_id": Prefix("7")}, {"1": "8"}, {"urgent": Prefix("")})
+        ]
         assert answers == [([], answers[1][1])] * 3
     assert set(ArgumentNames({}).read_lines(app.broker.ledger, app.jobs().jobs).values()) == {""}
 

@@ -9,6 +9,7 @@ from dibs import BadOption, Dibs, Limit, Retry, Unique, current_job
 from dibs.operations import batches
 from dibs.operations.actions import audit
 from dibs.operations.actions.cancelling import BulkCancel
+from dibs.operations.limits import resume_limit
 from dibs.testing import Sandbox
 from tests.conformance.gated import Shop, work
 from tests.support.waiting import until
@@ -72,7 +73,19 @@ def test_a_key_is_resumed_as_it_is_typed_even_if_no_report_lists_it(shop, form, 
         shop.start(job := shop.limited.enqueue(name))
         shop.fail(job, 3600, pauses_limit=True)
 
-    assert [shop.app.control.resume_limit("api", key=form.format(name)) for name in names] == [1] * 4
+    assert [resume_limit(shop.app.broker, "api", form.format(name), is_typed=True) for name in names] == [1] * 4
+
+
+def test_a_text_resumes_only_the_key_with_that_value(shop):
+    for name in ("acme", "a=b", 7):
+        shop.start(job := shop.limited.enqueue(name))
+        shop.fail(job, 3600, pauses_limit=True)
+    resume = shop.app.control.resume_limit
+
+    with pytest.raises(BadOption, match='as in key="acme"'):
+        resume("api", key='key="acme"')
+    assert [resume("api", key=text) for text in ("x=acme", '"acme"', "ACME", "7 ", "private")] == [0] * 5
+    assert [resume("api", key=key) for key in ("acme", "a=b", (7,))] == [1] * 3
 
 
 @pytest.mark.parametrize("value", ["acme", 7, "7"])

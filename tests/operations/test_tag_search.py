@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dibs import BadOption
+from dibs import BadOption, Prefix
 from dibs.operations.tag_search import format_tags, parse_search
 
 
@@ -12,8 +12,9 @@ from dibs.operations.tag_search import format_tags, parse_search
     ("line", "tags"),
     [
         ("", {}),
-        (" order_id=47*  tenant=a\r\n", {"order_id": "47*", "tenant": "a"}),
-        ("'order_id=47*' \"name=Ann Lee\"", {"order_id": "47*", "name": "Ann Lee"}),
+        (" order_id=47*  tenant=a\r\n", {"order_id": Prefix("47"), "tenant": "a"}),
+        ("'order_id=47*' \"name=Ann Lee\"", {"order_id": Prefix("47"), "name": "Ann Lee"}),
+        (r"a=x\* b=x\\* c=x**", {"a": "x*", "b": "x\\*", "c": Prefix("x*")}),
         ("name=Ann O'Brien rate=5%_", {"name": "Ann O'Brien", "rate": "5%_"}),
         ("a='x y=z' b=\"x y=z\"", {"a": "x y=z", "b": "x y=z"}),
         (r'path="C:\my files" half="\ud800"', {"path": r"C:\my files", "half": r"\ud800"}),

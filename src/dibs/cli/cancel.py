@@ -25,6 +25,7 @@ from dibs.cli.output.location import print_broker
 from dibs.cli.output.printing import print_note
 from dibs.errors import UsageError
 from dibs.ledger.job_info import ENDED, STATUSES, JobInfo, JobSelection
+from dibs.model.selection import Terms
 from dibs.operations.actions import audit
 from dibs.operations.actions.cancelling import BulkCancel, describe_tasks, leave_out_requested
 from dibs.operations.arguments import ArgumentNames
@@ -120,7 +121,7 @@ def _cancel_named(app: Dibs, ids: list[str]) -> None:
     raise_if_unknown(app, [job_id for job_id in ids if answers[job_id] == "unknown"])
 
 
-def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: dict[str, str]) -> int:
+def _cancel_matching(app: Dibs, options: argparse.Namespace, tags: Terms) -> int:
     with catching_up(app.broker.ledger):
         filters = read_filters(app, options, tags, read_times(options))
         search = JobSearch(app.broker, ArgumentNames(app.tasks), filters)

@@ -26,7 +26,7 @@ from dibs.errors import BadOption, BrokerBusy, BrokerUnavailable
 from dibs.model.keys import MAX_RUNNING, SECOND
 from dibs.model.message import now_ms
 from dibs.model.parsing.amounts import TypedRate
-from dibs.operations.limits import find_fanned_out, read_limits, reset_limit, set_limit
+from dibs.operations.limits import find_fanned_out, read_limits, reset_limit, resume_limit, set_limit
 from dibs.text.commands import command
 from dibs.text.escaping import amount, trimmed, visible
 from dibs.text.rates import format_rate
@@ -176,7 +176,7 @@ def resume(options: argparse.Namespace) -> int:
     suggest = functools.partial(command, app=options.app or None, url=options.url)
     with open_app(options) as app:
         name, known = _find(app, options.limit_name)
-        resumed = app.control.resume_limit(name, key=options.key)
+        resumed = resume_limit(app.broker, name, options.key, is_typed=True)
     limit = known.get(name)
     if resumed:
         print(visible(f"resumed {count(resumed, 'key', 'keys')} of {name}"), flush=True)

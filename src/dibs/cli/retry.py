@@ -25,6 +25,7 @@ from dibs.cli.output.location import print_broker
 from dibs.cli.output.printing import print_json, print_note
 from dibs.errors import UsageError
 from dibs.ledger.job_info import JobInfo, SelectedJob
+from dibs.model.selection import Terms
 from dibs.operations.actions.retry_now import retry
 from dibs.operations.limits import read_blockers
 from dibs.operations.reports.waits import describe_remedy, find_pauses
@@ -99,7 +100,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _read_filters(app: Dibs, options: argparse.Namespace, ids: list[str], tags: dict[str, str]) -> dict[str, Any]:
+def _read_filters(app: Dibs, options: argparse.Namespace, ids: list[str], tags: Terms) -> dict[str, Any]:
     given = {"queue": options.queue, "task": options.task, "error": options.error, "tags": tags or None}
     filters = {name: value for name, value in given.items() if value is not None}
     ways = [bool(ids), bool(filters), options.all].count(True)

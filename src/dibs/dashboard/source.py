@@ -32,6 +32,7 @@ from dibs.metrics.schedules import measure_schedules
 from dibs.model.message import now_ms
 from dibs.model.parsing.ranges import Range
 from dibs.model.pauses import PausedTask
+from dibs.model.selection import Terms
 from dibs.operations.actions import audit, impact
 from dibs.operations.actions.impact import describe_namespaces
 from dibs.operations.actions.purging import purge
@@ -205,8 +206,8 @@ class DataSource:
         """Return the shortened arguments of a list's jobs by id, unless they are hidden."""
         return self.names.read_lines(self.ledger, jobs, is_wide=True) if jobs and not self.hides_arguments else {}
 
-    def parse_tags(self, search: str | None) -> dict[str, str]:
-        """Return the patterns of a search by tag, or raise `BadOption`."""
+    def parse_tags(self, search: str | None) -> Terms:
+        """Return the terms of a search by tag, or raise `BadOption`."""
         if search and self.hides_arguments:  # searching by prefix would reveal an argument letter by letter
             raise BadOption("This dashboard hides arguments, so it cannot search by tag or argument.")
         return parse_search(search or "")

@@ -12,7 +12,6 @@ from markupsafe import Markup, escape
 from dibs.dashboard.zones import local
 from dibs.ledger.audit import describe_action, describe_source, describe_user
 from dibs.model.message import now_ms
-from dibs.model.selection import exact_pattern
 from dibs.model.serialization.encrypted import with_labels
 from dibs.model.tracebacks import gist
 from dibs.operations.flows.place import shown_status
@@ -183,7 +182,7 @@ def short_id(value: str) -> Markup:
 
 def tag_links(tags: dict[str, str]) -> list[tuple[str, str]]:
     """Return each tag's label, and the search that finds exactly its value."""
-    return [(visible(f"{name}={text}"), format_tags({name: exact_pattern(text)})) for name, text in tags.items()]
+    return [(visible(f"{name}={text}"), format_tags({name: text})) for name, text in tags.items()]
 
 
 FILTERS: dict[str, Any] = {

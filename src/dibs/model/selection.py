@@ -10,19 +10,40 @@ from dibs.model.message import Message, enqueue_time, now_ms
 from dibs.outcome import DeadLetter, cause_of
 
 
+class Prefix:
+    """Selects the tags that begin with a text, as in `tags={"order_id": Prefix("47")}`. `Prefix("")` is any value."""
+
+    # Neither a str nor a struct, so that no data is decoded into one, and none is stored as a job's tag.
+    __slots__ = ("_text",)
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    @property
+    def text(self) -> str:
+        """The start of the tag's value."""
+        return self._text
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Prefix) and other.text == self.text
+
+    def __hash__(self) -> int:
+        return hash(self.text)
+
+    def __repr__(self) -> str:
+        return f"Prefix({self.text!r})"
+
+
+#: The terms of a search, by tag name.
+Terms = Mapping[str, str | Prefix]
+
+
 class TagFilter(msgspec.Struct, frozen=True):
     """Matches a tag with exactly this text, or with this prefix."""
 
     name: str
     text: str
     is_prefix: bool = False
-
-    @classmethod
-    def parse(cls, name: str, pattern: str) -> TagFilter:
-        r"""Read a pattern: a final `*` makes it a prefix, and a final `\*` is a literal asterisk."""
-        if pattern.endswith("\\*"):
-            return cls(name, pattern[:-2] + "*")
-        return cls(name, pattern.removesuffix("*"), is_prefix=pattern.endswith("*"))
 
     def matches(self, tags: Mapping[str, str]) -> bool:
         """Tell whether one of these tags meets the condition."""
@@ -31,11 +52,6 @@ class TagFilter(msgspec.Struct, frozen=True):
     def matches_text(self, text: str | None) -> bool:
         """Tell whether a tag with this text meets the condition."""
         return text is not None and (text.startswith(self.text) if self.is_prefix else text == self.text)
-
-
-def exact_pattern(text: str) -> str:
-    """Return the pattern that matches only this text."""
-    return text[:-1] + "\\*" if text.endswith("*") else text
 
 
 def match_all(filters: Iterable[TagFilter], tags: Mapping[str, str]) -> bool:

@@ -29,6 +29,7 @@ from dibs.ledger.job_info import (
 )
 from dibs.ledger.ledger import Ledger
 from dibs.model.headers import FLOW
+from dibs.model.selection import Prefix
 from dibs.operations.argument_scan import ArgumentScan, Place
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.batches import in_batches, read_batches
@@ -143,7 +144,7 @@ class JobSearch:
 
     def _is_tag(self, name: str) -> bool:
         """Tell whether some job has this tag."""
-        return bool(find_jobs(self._ledger, {"tags": {name: "*"}}, limit=1, after=None, timeout=0).jobs)
+        return bool(find_jobs(self._ledger, {"tags": {name: Prefix("")}}, limit=1, after=None, timeout=0).jobs)
 
     def _read(self, selection: JobSelection, ids: Collection[str]) -> Iterator[JobInfo]:
         for part in in_batches(list(ids)):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
@@ -10,12 +11,16 @@ from msgspec.structs import replace
 from dibs.brokers.contract import Broker
 from dibs.brokers.gate import Blocker, GateReport, KeyInfo, make_report
 from dibs.errors import BadOption, BrokerError
+from dibs.functions.key_parts import limit_key_of, to_json
+from dibs.functions.normalizer import Normalizer
 from dibs.ledger.job_info import JobInfo
 from dibs.model.keys import PRIVATE, Declared, RateOverride, check_limit_name, check_rate, check_running
 from dibs.operations.actions.audit import record
 from dibs.operations.flows.place import find_pending
 from dibs.operations.search import check_text
 from dibs.text.escaping import amount
+
+_NUMBER = re.compile(r"-?[0-9]+(\.[0-9]+)?")
 
 
 def read_limits(broker: Broker, declared: Mapping[str, Declared]) -> GateReport:
@@ -59,20 +64,35 @@ def reset_limit(broker: Broker, name: str) -> bool:
     return has_number or has_rate
 
 
-def resume_limit(broker: Broker, name: str, key: str | None = None) -> int:
-    """See `Control.resume_limit`. The audit does not get the key, which has a job's arguments."""
+def resume_limit(broker: Broker, name: str, key: str | tuple[object, ...] | None, *, is_typed: bool = False) -> int:
+    """See `Control.resume_limit`. A key that `is_typed` by an operator may also be a label, as a report shows it.
+
+    The audit does not get the key, which has a job's arguments.
+    """
     check_limit_name(name)
     if key is None:
         resumed = broker.gate.resume(name)
+    elif not (key if isinstance(key, tuple) else check_text("key", key)):
+        raise BadOption("The key is empty. Leave it out to resume every key. Nothing was changed.")
     else:
-        if not check_text("key", key):
-            raise BadOption("The key is empty. Leave it out to resume every key. Nothing was changed.")
         limits = [limit for limit in broker.gate.report().limits if (limit.kind, limit.name) == ("limit", name)]
         listed = [each.label for limit in limits for each in limit.busiest]
-        resumed = sum(broker.gate.resume(name, label) for label in _find_labels(key, listed))
+        labels = _find_labels(key, listed) if is_typed and isinstance(key, str) else _exact_labels(key, listed)
+        resumed = sum(broker.gate.resume(name, label) for label in labels)
+        if not (resumed or is_typed) and isinstance(key, str) and limit_key_of("", name, key):
+            raise BadOption(f'key={key!r:.80}: pass only the value, as in key="acme", or a tuple of several values.')
     if resumed:
         record(broker, "resume-limit", [name], details=f"{resumed:,} {'key' if resumed == 1 else 'keys'}")
     return resumed
+
+
+def _exact_labels(key: str | tuple[object, ...], listed: list[str]) -> list[str]:
+    """Return the labels of the keys with these values, whose names do not count. "7" also stands for 7."""
+    values = key if isinstance(key, tuple) else (key,)
+    labels = [", ".join(f"key={to_json(Normalizer().convert(value))}" for value in values)]
+    labels += [f"key={key}"] if isinstance(key, str) and _NUMBER.fullmatch(key) else []
+    known = {limit_key_of("", "any", label): label for label in listed}
+    return [known.get(limit_key_of("", "any", label), label) for label in labels]
 
 
 def _find_labels(typed: str, listed: list[str]) -> list[str]:

@@ -18,7 +18,7 @@ from dibs.ledger.ledger import Ledger
 from dibs.model.amounts import check_integer
 from dibs.model.error_groups import ID_LENGTH
 from dibs.model.message import now_ms
-from dibs.model.selection import Selection, TagFilter
+from dibs.model.selection import Prefix, Selection, TagFilter
 from dibs.model.serialization.numpy_scalars import from_numpy
 from dibs.model.sizes import check_batch
 from dibs.model.tags import check_tag_name, tag_text
@@ -211,13 +211,15 @@ def _tags(given: object) -> tuple[TagFilter, ...]:
 
 def _tag(name: str, value: object) -> TagFilter:
     check_tag_name(name)
+    if isinstance(value, Prefix):
+        return TagFilter(name, check_text(f"The prefix of tag {name!r}", value.text), is_prefix=True)
     try:
         text = tag_text(value)
     except BadArguments as error:
         raise BadOption(f"Tag {name!r}: {error}") from None
     if text is None:
-        raise BadOption(f'The filter on tag {name!r} is None. Pass a value, or "*" for any value.')
-    return TagFilter.parse(name, check_text(f"Tag {name!r}", text))
+        raise BadOption(f'The filter on tag {name!r} is None. Pass a value, or Prefix("") for any value.')
+    return TagFilter(name, check_text(f"Tag {name!r}", text))
 
 
 def _time(name: str, given: object) -> int | None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 from dibs.ledger.job_info import Page
-from dibs.model.selection import exact_pattern
+from dibs.model.selection import Prefix, Terms
 from dibs.operations.argument_scan import NOT_INSIDE
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.tag_search import format_tags
@@ -16,15 +16,13 @@ from dibs.text.spelling import describe_unknown, did_you_mean
 _SAMPLE = 200
 
 
-def explain_no_match(
-    tags: Mapping[str, str], jobs: Callable[..., Page], arguments: ArgumentNames | None = None
-) -> str:
+def explain_no_match(tags: Terms, jobs: Callable[..., Page], arguments: ArgumentNames | None = None) -> str:
     """Return a hint for the first tag that matches no job by itself, or "". `jobs` is `app.jobs`.
 
     Pass `arguments` if the search has read arguments too.
     """
 
-    def search(name: str | None, pattern: str, limit: int = 1) -> Page:
+    def search(name: str | None, pattern: str | Prefix, limit: int = 1) -> Page:
         return jobs(tags=None if name is None else {name: pattern}, limit=limit, timeout=0)
 
     for name, pattern in tags.items():
@@ -37,8 +35,8 @@ def _finds_nothing(page: Page) -> bool:
     return not page.jobs and not page.is_cut
 
 
-def _explain(name: str, pattern: str, search: Callable[..., Page], arguments: ArgumentNames | None) -> str:
-    named = search(name, "*", _SAMPLE)
+def _explain(name: str, pattern: str | Prefix, search: Callable[..., Page], arguments: ArgumentNames | None) -> str:
+    named = search(name, Prefix(""), _SAMPLE)
     if _finds_nothing(named):
         names = {each for job in search(None, "", _SAMPLE).jobs for each in job.tags}
         parameters = arguments.parameters() if arguments else set[str]()
@@ -48,17 +46,19 @@ def _explain(name: str, pattern: str, search: Callable[..., Page], arguments: Ar
             return f"Did you mean {name}={pattern.lower()}?"
     if pattern in {"None", "null"}:
         return f"A value of None gives no tag. To find the jobs that have one, search for {name}=*"
-    simplified = _simplify(pattern)
-    alike = (exact_pattern(text) for job in named.jobs if _simplify(text := job.tags.get(name, "")) == simplified)
-    for guess in dict.fromkeys((pattern.strip().strip("'\""), simplified, next(alike, simplified))):
+    typed = pattern.text if isinstance(pattern, Prefix) else pattern
+    simplified = _simplify(typed)
+    alike = (text for job in named.jobs if _simplify(text := job.tags.get(name, "")) == simplified)
+    for text in dict.fromkeys((typed.strip().strip("'\""), simplified, next(alike, simplified))):
+        guess = Prefix(text) if isinstance(pattern, Prefix) else text
         if search(name, guess).jobs:
             return f"No job has {format_tags({name: pattern})}. Did you mean {format_tags({name: guess})}?"
-    if re.search(r"(?<!\\)\*.|^%|%$", pattern):
+    if re.search(r"\*.|^%|%$", format_tags({name: pattern}).partition("=")[2].strip('"')):
         return "Only a final * is a wildcard: it searches for a prefix."
     return ""
 
 
-def _explain_name(name: str, pattern: str, known: set[str], arguments: ArgumentNames | None) -> str:
+def _explain_name(name: str, pattern: str | Prefix, known: set[str], arguments: ArgumentNames | None) -> str:
     """Explain a name that no tag and no known parameter has. It may still be a keyword of other jobs."""
     nearest = did_you_mean(name, known)
     if arguments is not None and (arguments.has_any_keywords() or not (arguments.tasks or nearest)):

@@ -1,17 +1,18 @@
 """Tag searches as people type them: `order_id=4711` or `order_id=47*`.
 
 The command line gets terms as separate words; `dibs top` and the dashboard get one line. Both become the `tags=` of
-`app.jobs` and `app.control`.
+`app.jobs` and `app.control`. Only here is a final `*` a prefix, and a final `\\*` a literal asterisk.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from dibs.errors import BadOption
 from dibs.model.headers import is_tag_name
+from dibs.model.selection import Prefix, Terms
 from dibs.model.url import mask
 from dibs.text.escaping import trimmed
 
@@ -31,8 +32,8 @@ def is_term(word: str) -> bool:
     return bool(equals) and is_tag_name(name) and "://" not in name
 
 
-def parse_terms(words: Iterable[str]) -> dict[str, str]:
-    """Return the patterns by tag name, or raise `BadOption`."""
+def parse_terms(words: Iterable[str]) -> Terms:
+    """Return the values by tag name, or raise `BadOption`."""
     tags: dict[str, str] = {}
     for word in words:
         if not is_term(word):
@@ -40,11 +41,17 @@ def parse_terms(words: Iterable[str]) -> dict[str, str]:
         name, _, pattern = word.lstrip().partition("=")
         if tags.setdefault(name, pattern) != pattern:
             raise BadOption(f"Tag {name!r} is given twice. A job has one value per tag, so search for one at a time.")
-    return tags
+    return {name: _read_pattern(pattern) for name, pattern in tags.items()}
 
 
-def parse_search(line: str) -> dict[str, str]:
-    """Return the patterns in a line of terms, or raise `BadOption`. A value without quotes ends at the next term."""
+def _read_pattern(pattern: str) -> str | Prefix:
+    if pattern.endswith("\\*"):
+        return pattern[:-2] + "*"
+    return Prefix(pattern[:-1]) if pattern.endswith("*") else pattern
+
+
+def parse_search(line: str) -> Terms:
+    """Return the values in a line of terms, or raise `BadOption`. A value without quotes ends at the next term."""
     if len(line) > _LONGEST_LINE:
         raise BadOption(f"The search has {len(line)} characters; the limit is {_LONGEST_LINE}.")
     return parse_terms(map(_unquote, re.finditer(_WORD, trimmed(line), re.VERBOSE)))
@@ -61,9 +68,15 @@ def _unquote(word: re.Match[str]) -> str:
     return word["name"] + word["raw"] if word["name"] else word["term"] or word[0]
 
 
-def format_tags(tags: Mapping[str, str]) -> str:
-    """Return tags or patterns as one printable line that `parse_search` reads back."""
-    return " ".join(f"{name}={_quote(text)}" for name, text in tags.items())
+def format_tags(tags: Terms) -> str:
+    """Return tags or terms as one printable line that `parse_search` reads back."""
+    return " ".join(f"{name}={_quote(_write_pattern(value))}" for name, value in tags.items())
+
+
+def _write_pattern(value: str | Prefix) -> str:
+    if isinstance(value, Prefix):
+        return value.text + "*"
+    return value[:-1] + "\\*" if value.endswith("*") else value
 
 
 def _quote(text: str) -> str:

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 from msgspec.structs import astuple
 
-from dibs import Dibs, Done
+from dibs import Dibs, Done, Prefix
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.brokers.sql import claimed_rows, rows
@@ -116,8 +116,8 @@ def test_every_way_to_search_finds_the_same_jobs(app, work, monkeypatch):
 
     for prefix, status, limit in itertools.product(["", "1", "28"], ["ready", "cancelled"], [1, 4, 50]):
         wanted = [each.id for each in every if each.status == status and each.tags["order"].startswith(prefix)]
-        assert paged(app, tags={"order": prefix + "*"}, status=status, limit=limit) == wanted
-        both = paged(app, tags={"order": prefix + "*", "shop": 1}, status=status, limit=limit)
+        assert paged(app, tags={"order": Prefix(prefix)}, status=status, limit=limit) == wanted
+        both = paged(app, tags={"order": Prefix(prefix), "shop": 1}, status=status, limit=limit)
         assert both == [each.id for each in every if each.id in wanted and each.tags["shop"] == "1"]
     assert app.jobs(tags={"shop": 1}, task="other", timeout=0).is_cut
     assert not app.jobs(tags={"shop": 1}, task="other").is_cut

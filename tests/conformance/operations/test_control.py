@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs import BadOption, UnknownQueue
+from dibs import BadOption, Prefix, UnknownQueue
 from tests.conformance.asking import drain_until, found, snapshot
 from tests.support.waiting import until
 
@@ -49,9 +49,9 @@ def test_replay_and_drop_change_only_the_selected_letters(app, control):
     assert asyncio.run(control.adrop(queue="a", tags={"order": 42})) == 1
     until(lambda: ids(control.dead()) == ["a1", "b2"])
 
-    assert control.drop(tags={"order": "4*"}, queue="b", status="dead") == 1
+    assert control.drop(tags={"order": Prefix("4")}, queue="b", status="dead") == 1
     assert control.replay(all=True, status="dead") == 1
-    until(lambda: sorted(found(app, tags={"order": "*"})) == ["a1", "b1"])
+    until(lambda: sorted(found(app, tags={"order": Prefix("")})) == ["a1", "b1"])
 
 
 def test_an_empty_or_invalid_filter_touches_nothing(control):

@@ -3,6 +3,7 @@
 from collections import Counter
 from contextlib import closing
 
+from dibs import Prefix
 from dibs.brokers.tables.ledger import job_counts
 from dibs.ledger.job_info import STATUSES
 from dibs.operations.search import select_jobs
@@ -26,7 +27,7 @@ def test_each_count_is_the_length_of_its_list(app):
             {"queue": "unknown"},
             {"task": "tagged"},
             {"tags": {"key": "1"}},
-            {"tags": {"key": "*"}, "queue": "default"},
+            {"tags": {"key": Prefix("")}, "queue": "default"},
             {"error": group},
             {"error": group, "tags": {"key": "1"}},
             {"reason": "dependency"},

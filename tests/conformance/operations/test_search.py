@@ -3,13 +3,13 @@
 import asyncio
 import datetime as dt
 import json
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
 
 import msgspec
 import pytest
 
-from dibs import BadOption, RetryIn
-from dibs.model.selection import exact_pattern
+from dibs import BadArguments, BadOption, Prefix, RetryIn, UnknownQueue, UsageError
 from tests.conformance.asking import drain_until, found, paged, snapshot
 from tests.support.waiting import receive, until
 
@@ -35,8 +35,8 @@ def test_a_tag_matches_exactly_or_by_prefix_and_several_must_all_match(app, mail
 
     assert found(app, tags={"order": 4711}) == [c, b]
     assert found(app, tags={"order": "47"}) == [a]
-    assert found(app, tags={"shop": "*"}) == paged(app, tags={"order": "47*"}, limit=2) == [c, b, a]
-    assert paged(app, tags={"order": "47*", "shop": "x"}, limit=1) == [c, a]
+    assert found(app, tags={"shop": Prefix("")}) == paged(app, tags={"order": Prefix("47")}, limit=2) == [c, b, a]
+    assert paged(app, tags={"order": Prefix("47"), "shop": "x"}, limit=1) == [c, a]
     assert found(app, tags={"shop": 47}) == found(app, tags={"order": 47}, task="other") == []
     assert paged(app, tags={}, queue=None, limit=3) == [d, c, b, a]
     assert [each.tags for each in asyncio.run(app.ajobs(limit=2)).jobs] == [
@@ -50,9 +50,35 @@ def test_every_character_of_a_tag_is_text(app, mail):
     ids = dict(zip(texts, enqueued(app, map(mail.prepare, texts)), strict=True))
 
     for text, job_id in ids.items():
-        assert found(app, tags={"order": exact_pattern(text)}) == [job_id], text
-    assert found(app, tags={"order": "a%*"}) == [ids["a%"]]
-    assert set(found(app, tags={"order": "a*"})) == {ids[text] for text in texts if text.startswith("a")}
+        assert found(app, tags={"order": text}) == [job_id], text
+    assert found(app, tags={"order": Prefix("a%")}) == [ids["a%"]]
+    assert set(found(app, tags={"order": Prefix("a")})) == {ids[text] for text in texts if text.startswith("a")}
+
+
+def test_no_text_widens_a_filter(app, mail):
+    dead = mail.using(id="ann").enqueue("ann", "broken")
+    drain_until(app, "dead", dead)
+    waiting, own = mail.using(id="anna").enqueue("ann"), mail.enqueue("a*")
+    until(lambda: len(found(app)) == 3)
+    control = app.control
+
+    for text in ("", "*", "an*", "%", "an_", "ANN", "ann ", "ann\0", "anna\0", "ann,anna", "mail\0", "default\0"):
+        for filters in ({"tags": {"order": text}}, {"task": text}, {"queue": text}):
+            for call in (partial(found, app), control.dead, control.replay, control.drop, control.cancel):
+                with suppress(UsageError, UnknownQueue):
+                    assert not call(**filters), (call, filters)
+        for call in (control.dead, control.replay, control.drop, control.retry):
+            with suppress(UsageError):
+                assert not call(text), (call, text)
+
+    assert found(app, tags={"order": "a*"}) == [own.id]
+    assert asyncio.run(control.acancel(tags={"order": "a*"})) == 1
+    assert (dead.status(), waiting.status()) == ("dead", "ready")
+
+
+def test_a_prefix_cannot_be_stored_as_a_tag(mail):
+    with pytest.raises(BadArguments, match="Prefix"):
+        mail.using(tags={"user": Prefix("a")}).enqueue(1)
 
 
 def test_filters_combine_and_a_record_has_aware_times_and_the_class_of_its_error(app, mail):
@@ -97,7 +123,7 @@ def test_the_tags_and_headers_of_a_private_job_are_neither_shown_nor_searched(ap
     drain_until(app, "dead", job)
 
     assert "secret" not in repr([job.info(), app.jobs(), list(job.watch())])
-    assert found(app, tags={"mail": "*"}) == app.control.dead(tags={"mail": "*"}) == []
+    assert found(app, tags={"mail": Prefix("")}) == app.control.dead(tags={"mail": Prefix("")}) == []
     assert world.name != "rabbitmq" or "secret" not in repr(world.recorded())
 
 

@@ -128,7 +128,7 @@ class Writer:
 
     def _resume_limit(self):
         paused = [name for name, facts in self._stage.view.get("limits", {}).items() if facts["paused_keys"]]
-        key = self._dice.choice([None, "key=0"])
+        key = self._dice.choice([None, "0"])
         return paused and steps.ResumeLimit(self._dice.choice(paused).removeprefix("limit "), key)
 
     def _pause(self):

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from dibs import Dibs
+from dibs import Dibs, Prefix
 from dibs.tools.top.cells import unstyled
 from dibs.tools.top.drawing import draw_once
 from dibs.tools.top.live import peek
@@ -27,7 +27,7 @@ def test_an_invalid_search_stays_in_the_prompt_with_its_error():
 def test_a_snapshot_lists_the_matching_jobs_as_text(world):
     with closing(Dibs(world.url, namespace=getattr(world, "namespace", ""))) as app:
         bury(app.broker)
-        lines = [unstyled(line) for line in draw_once(peek(app, {"order": "*"}, sleep=lambda _: None), 120)]
+        lines = [unstyled(line) for line in draw_once(peek(app, {"order": Prefix("")}, sleep=lambda _: None), 120)]
 
     assert lines[-6] == "JOBS 5     with order=*"
     assert all(line.isprintable() and "s3cret" not in line for line in lines)

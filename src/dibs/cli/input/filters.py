@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import datetime as dt
 import sys
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import cast
 
@@ -22,6 +22,7 @@ from dibs.cli.output.printing import print_note
 from dibs.errors import LedgerUnavailable, UnknownJob, UnknownQueue, UsageError
 from dibs.ledger.task_sums import OTHER
 from dibs.model.parsing.ranges import Range
+from dibs.model.selection import Terms
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.search import JobFilters, search_jobs
 from dibs.operations.tag_hints import explain_no_match
@@ -64,7 +65,7 @@ def warn_if_unknown(kind: str, name: str, known: Collection[str]) -> None:
         print(f"dibs: {describe_unknown(kind, name, known)}", file=sys.stderr)
 
 
-def warn_of_tags(app: Dibs, tags: Mapping[str, str], arguments: ArgumentNames | None = None) -> None:
+def warn_of_tags(app: Dibs, tags: Terms, arguments: ArgumentNames | None = None) -> None:
     """Write a hint to standard error if a search that found nothing has a slip in a tag."""
     with suppress(LedgerUnavailable):  # dead letters are searched without it
         print_note(explain_no_match(tags, app.jobs, arguments))
@@ -109,7 +110,7 @@ def read_times(options: argparse.Namespace) -> Range | None:
     return asked
 
 
-def read_filters(app: Dibs, options: argparse.Namespace, tags: dict[str, str], asked: Range | None) -> JobFilters:
+def read_filters(app: Dibs, options: argparse.Namespace, tags: Terms, asked: Range | None) -> JobFilters:
     """Return the filters that were given. A short task name is completed, and an unknown name gets a warning."""
     _check_names(app, options)
     since = None if options.since is None else dt.timedelta(seconds=options.since)
@@ -143,7 +144,7 @@ def add_ids_or_terms(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def separate_ids(app: Dibs, words: Sequence[str]) -> tuple[list[str], dict[str, str]]:
+def separate_ids(app: Dibs, words: Sequence[str]) -> tuple[list[str], Terms]:
     """Sort words into ids and tags. If an existing job has one of the words with "=" as its id, all are ids."""
     terms = {word for word in words if is_term(word)} if app.broker.capabilities.has_ledger else set[str]()
     if terms:

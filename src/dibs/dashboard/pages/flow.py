@@ -13,7 +13,6 @@ from dibs.dashboard.source import DataSource
 from dibs.ledger.flow_info import FlowBox
 from dibs.model.headers import FLOW
 from dibs.model.message import now_ms
-from dibs.model.selection import exact_pattern
 from dibs.operations.flows.report import HOW_LONG, describe_depth, name_box
 from dibs.operations.tag_search import format_tags
 
@@ -66,7 +65,7 @@ def read(source: DataSource, query: FlowPageQuery) -> Shown:
 
 
 def _search(flow_id: str) -> str:
-    return format_tags({FLOW: exact_pattern(flow_id)})
+    return format_tags({FLOW: flow_id})
 
 
 def _key(box: FlowBox) -> str:

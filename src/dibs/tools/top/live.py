@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
 from dibs.app import Dibs
 from dibs.model.message import now_ms
+from dibs.model.selection import Terms
 from dibs.tools.top.cells import one_line
 from dibs.tools.top.drawing import draw, page_rows
 from dibs.tools.top.key_bindings import press
@@ -24,7 +25,7 @@ _SILENCE = 5.0
 _GAP = 1.5
 
 
-def peek(app: Dibs, tags: Mapping[str, str], sleep: Callable[[float], None] = time.sleep) -> View:
+def peek(app: Dibs, tags: Terms, sleep: Callable[[float], None] = time.sleep) -> View:
     """Return the current view. It takes two snapshots to measure the rates."""
     first = take_snapshot(app, tags, now_ms)
     sleep(_GAP)
@@ -41,7 +42,7 @@ def peek(app: Dibs, tags: Mapping[str, str], sleep: Callable[[float], None] = ti
 class Live:
     """The interactive screen."""
 
-    def __init__(self, app: Dibs, tags: Mapping[str, str], interval: float, terminal: Terminal) -> None:
+    def __init__(self, app: Dibs, tags: Terms, interval: float, terminal: Terminal) -> None:
         self._terminal = terminal
         self._interval = interval
         self._location = one_line(app.broker.location)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import queue
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 import msgspec
 
@@ -16,6 +16,7 @@ from dibs.app import Dibs
 from dibs.errors import DibsError
 from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
+from dibs.model.selection import Terms
 from dibs.operations.actions import audit, impact
 from dibs.tools.top.cells import one_line
 from dibs.tools.top.snapshot import TopSnapshot, take_snapshot
@@ -51,13 +52,13 @@ class Poller:
         on_news: called in the poller's thread when there is an event to `take`.
     """
 
-    def __init__(self, app: Dibs, tags: Mapping[str, str], interval: float, on_news: Callable[[], None]) -> None:
+    def __init__(self, app: Dibs, tags: Terms, interval: float, on_news: Callable[[], None]) -> None:
         self._app = app
         self._tags = tags
         self._interval = interval
         self._on_news = on_news
         self._news: queue.SimpleQueue[PollerEvent] = queue.SimpleQueue()
-        self._requests: queue.SimpleQueue[Operation | Mapping[str, str] | None] = queue.SimpleQueue()
+        self._requests: queue.SimpleQueue[Operation | Terms | None] = queue.SimpleQueue()
         # A daemon thread, so that quitting does not wait for an unresponsive broker.
         self._thread = threading.Thread(target=self._run, name="dibs-top-poller", daemon=True)
         self._thread.start()
@@ -66,7 +67,7 @@ class Poller:
         """Run an operation after the current poll."""
         self._requests.put(operation)
 
-    def search(self, tags: Mapping[str, str]) -> None:
+    def search(self, tags: Terms) -> None:
         """Replace the search, and poll at once."""
         self._requests.put(tags)
 

@@ -12,6 +12,7 @@ from dibs.ledger.forecast import Forecast
 from dibs.ledger.job_info import JobInfo, Page
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import MINUTE, Failure, Minute
+from dibs.model.selection import Terms
 from dibs.model.tracebacks import gist
 from dibs.operations.reports.forecast import forecast_queues
 from dibs.operations.reports.status import gather_app_status
@@ -62,7 +63,7 @@ class TopSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     #: Newest first.
     failures: Sequence[FailedJob] = ()
     #: The search, its results, and whether more jobs may match.
-    tags: Mapping[str, str] = {}
+    tags: Terms = {}
     found: Sequence[FoundJob] = ()
     has_more: bool = False
     #: Recent statistics, by minute and queue.
@@ -100,7 +101,7 @@ class Rates(msgspec.Struct, frozen=True):
         return Throughput(sum(p.done for p in self.workers.values()), sum(p.failed for p in self.workers.values()))
 
 
-def take_snapshot(app: Dibs, tags: Mapping[str, str], now: Callable[[], int]) -> TopSnapshot:
+def take_snapshot(app: Dibs, tags: Terms, now: Callable[[], int]) -> TopSnapshot:
     """Query everything that is shown, including the jobs with these tags."""
     broker, page = app.broker, Page([], None)
     failures: Sequence[FailedJob] = ()

@@ -7,6 +7,7 @@ from typing import Literal
 
 import msgspec
 
+from dibs.model.selection import Terms
 from dibs.tools.top.snapshot import Rates, TopSnapshot
 
 #: The panes, from top to bottom.
@@ -48,7 +49,7 @@ class UiState(msgspec.Struct, frozen=True):
     question: Operation | None = None
     is_help: bool = False
     #: The current search. While there is one, its jobs replace the failures.
-    tags: Mapping[str, str] = {}
+    tags: Terms = {}
     #: The text in the search prompt; None while the prompt is closed.
     prompt: str | None = None
     #: The result of the last operation.
