@@ -160,16 +160,13 @@ def test_no_command_page_or_search_shows_a_private_job(shell, shared_world, depl
             assert note == SECRET
             assert "private" in texts["stack"]
             assert app.jobs(task="mourn").jobs[0].is_private
-            assert_that_no_tag_matches(shell, app)
+            assert_that_no_list_matches_a_tag(shell, app)
             assert_that_groups_lead_to_their_letters(shell, app, old.cause.id)
             assert SECRET in shell.ok("dead", "show", old.cause.id).out
 
 
-def assert_that_no_tag_matches(shell, app):
-    tags = {"word": Prefix("")}
-    assert app.jobs(tags=tags).jobs == app.control.dead(tags=tags) == []
-    assert app.control.cancel(tags=tags) == app.control.replay(tags=tags) == app.control.drop(tags=tags) == 0
-    assert app.control.retry(tags=tags) == 0
+def assert_that_no_list_matches_a_tag(shell, app):
+    assert app.jobs(tags={"word": Prefix("")}).jobs == []
     assert (
         shell.ok("jobs", "--json", "word=*").json()["jobs"]
         == shell.ok("jobs", "--json", "how=*").json()["jobs"]

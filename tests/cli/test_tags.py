@@ -29,12 +29,12 @@ def test_the_same_words_find_replay_and_drop_jobs(shell, shared_world):
     assert jobs(shell, "order=47*") == {"a", "b"}
     until(lambda: dead(shell, "order=4711") == {"a"})
     until(lambda: shell.ok("dead", "replay", "order=4711", "--yes").out == "replayed 1\n")
-    until(lambda: shell.ok("dead", "drop", "order=47*", "--yes").out == "dropped 1\n")
-    until(lambda: dead(shell, "mail") == {"c", "odd", "order=5", "private"})
+    until(lambda: shell.ok("dead", "drop", "order=47*", "--yes").out == "dropped 2\n")
+    until(lambda: dead(shell, "mail") == {"c", "odd", "order=5"})
 
 
 def test_a_queue_options_and_terms_combine_in_any_order(buried):
-    assert dead(buried, "mail", "--task", "send", "order=47*") == dead(buried, "order=47*", "mail") == {"a", "b"}
+    assert dead(buried, "mail", "--task", "send", "order=471*") == dead(buried, "order=471*", "mail") == {"a", "b"}
     assert jobs(buried, "order=4711\r", "--state", "dead") == {"a"}
     assert jobs(buried, "order=4711", "--state", "dead", "other=1") == set()
 
@@ -87,7 +87,7 @@ def test_an_existing_id_or_queue_wins_over_a_tag(buried):
         ("dead drop order=4711 order=4712 --yes", 2, "twice"),
         ("dead drop order=4711 --all --yes", 2, "not both"),
         ("dead drop c order=4711 --yes", 2, "Not found"),
-        ("dead replay order=47*", 3, "Replay 2 dead letters"),
+        ("dead replay order=47*", 3, "Replay 3 dead letters"),
     ],
 )
 def test_a_doubtful_command_changes_nothing(buried, command, code, message):

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 from playwright.sync_api import expect
 
-from dibs import Cron, Dibs
+from dibs import Bury, Cron, Dibs
 from dibs.model.message import now_ms
 from tests.conformance.gated import Shop
 from tests.dashboard.looking import eye
@@ -24,7 +24,7 @@ def ids(app, status):
 def test_all_matches_are_cancelled_but_no_later_job(scene):
     app = add_tasks(scene.app)
     meant = {send(app, "plain", 4711), send(app, "tagged", 4711, delay=3600)}
-    send(app, "plain", 8), send(app, "secret", 4711)
+    send(app, "plain", 8)
     scene.send("default", "plain", 4711, enqueued=now_ms() - 7_200_000)
 
     with client_of(app) as client:
@@ -34,7 +34,6 @@ def test_all_matches_are_cancelled_but_no_later_job(scene):
 
     assert "Cancel 2 jobs (1 delayed, 1 ready)?" in question.text
     assert "Jobs by task: " in question.text
-    assert "Jobs of the private task secret never match." in question.text
     assert ids(app, "cancelled") == meant
     (record,) = app.control.audit()
     assert (record.action, record.count, record.details.split(",")[0]) == ("cancel", 2, "tag customer_id")
@@ -150,3 +149,26 @@ def test_a_filter_that_was_only_typed_is_applied_before_an_action_on_all(browser
         page.get_by_role("button", name=button).click()
 
         expect(page).to_have_url(f"{dashboard.url}/act")
+
+
+@pytest.mark.parametrize("value", [4711, 8])
+@pytest.mark.parametrize("action", ["cancel-all matching", "replay-all", "drop-all"])
+def test_an_action_by_the_tag_of_a_private_job_is_refused_whatever_its_value(scene, action, value):
+    def work(user):
+        raise Bury("no")
+
+    tasks = [scene.app.task(name=name, tags="user", private=name == "hidden")(work) for name in ("hidden", "shown")]
+    jobs = [task.enqueue(user) for task, user in zip(tasks, (value, 4711), strict=True)]
+    page = "/jobs" if "matching" in action else "/dead"
+    if page == "/dead":
+        scene.app.drain()
+
+    with client_of(scene.app) as client:
+        refused = submit(client, client.get(f"{page}?tags=user=4711"), do=action)
+        asked = submit(client, client.get(f"{page}?tags=user=4711&task=shown"), do=action)
+        before = jobs[0].status()
+        submit(client, asked, sure=1)
+
+    assert "A private job of hidden may match" in refused.text
+    assert jobs[0].status() == before
+    assert [record.count for record in scene.app.control.audit()] == [1]

@@ -19,7 +19,8 @@ from tests.support.waiting import until
 def test_jobs_are_found_and_replayed_by_tag(browser, shared_world):
     with closing(Dibs(shared_world.url, namespace=getattr(shared_world, "namespace", ""))) as app:
         bury(app.broker)
-        until(lambda: [queue.dead for queue in app.control.queues("mail")] == [6])
+        until(lambda: app.control.drop("private", queue="mail"))  # it would refuse an action by this tag
+        until(lambda: [queue.dead for queue in app.control.queues("mail")] == [5])
         with served(app) as dashboard, eye(browser) as tab:
             page = tab.open(f"{dashboard.url}/queues")
             page.get_by_role("searchbox").fill("order=47*")

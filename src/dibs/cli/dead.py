@@ -117,7 +117,7 @@ die while the command waits for your confirmation are not affected. If an id is
 not found, the others are still processed and the exit code is 2.
 
 A word like order_id=4711 or 'order_id=47*' is a filter on a tag, unless a dead
-letter has exactly that id. Private jobs cannot be selected by their tags.
+letter has exactly that id.
 """
 
 

@@ -28,7 +28,6 @@ from dibs.ledger.statistics import Failure
 from dibs.model.keys import PRIVATE
 from dibs.model.privacy import PrivateTasks
 from dibs.model.selection import EVERY, Selection
-from dibs.outcome import Cause as LetterCause
 from dibs.outcome import DeadLetter
 from dibs.schedules.records import Record
 
@@ -54,12 +53,9 @@ class _View[T]:
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._whole, name, value)
 
-    def _narrow[S: (Selection, JobSelection)](self, selection: S) -> S:
-        return replace(selection, private_tasks=self._private.names) if selection.tags else selection
-
 
 class _Broker(_View[Broker]):
-    """A dead letter keeps its whole message, and only gets the mark."""
+    """A dead letter keeps its whole message, and only gets the mark. Show its group through `conceal_letters`."""
 
     @property
     def ledger(self) -> _Ledger:
@@ -78,21 +74,11 @@ class _Broker(_View[Broker]):
         return _Schedules(self._whole.schedules, self._whole, self._private)
 
     def dead(self, queue: str, selection: Selection = EVERY, **options: Any) -> list[DeadLetter]:
-        return list(map(self._mark, self._whole.dead(queue, self._narrow(selection), **options)))
+        return list(map(self._mark, self._whole.dead(queue, selection, **options)))
 
     def each_dead(self, queue: str, selection: Selection = EVERY, **options: Any) -> Generator[DeadLetter]:
-        with closing(self._whole.each_dead(queue, self._narrow(selection), **options)) as letters:
+        with closing(self._whole.each_dead(queue, selection, **options)) as letters:
             yield from map(self._mark, letters)
-
-    def dead_causes(self, queue: str, selection: Selection = EVERY) -> Generator[LetterCause]:
-        """The errors decide the groups, so they stay. Show the groups through `conceal_letters`."""
-        return self._whole.dead_causes(queue, self._narrow(selection))
-
-    def replay(self, queue: str, selection: Selection = EVERY, **options: Any) -> int:
-        return self._whole.replay(queue, self._narrow(selection), **options)
-
-    def drop(self, queue: str, selection: Selection, **options: Any) -> int:
-        return self._whole.drop(queue, self._narrow(selection), **options)
 
     def _mark(self, letter: DeadLetter) -> DeadLetter:
         return replace(letter, message=self._private.mark(letter.message))
@@ -133,6 +119,9 @@ class _Ledger(_View[Ledger]):
 
     def failures(self, *, limit: int) -> list[Failure]:
         return [privacy.conceal_failure(each, self._private.names) for each in self._whole.failures(limit=limit)]
+
+    def _narrow(self, selection: JobSelection) -> JobSelection:
+        return replace(selection, private_tasks=self._private.names) if selection.tags else selection
 
 
 class _Gate(_View[Gate]):

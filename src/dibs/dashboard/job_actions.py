@@ -54,7 +54,7 @@ class _Chosen:
         if self._query is None:
             jobs, gap = self._ledger.unfinished(JobSelection(ids=frozenset(self._ids), statuses=statuses))
         else:
-            jobs, gap = self._search.read_all(statuses)
+            jobs, gap = self._search.read_all(statuses, refuses_private=True)  # a count would confirm a guess
         jobs, self.left_out = leave_out_requested(self._ledger, jobs)
         if self._confirmed is not None:
             jobs = [job for job in jobs if self._arrival(job) <= self._asked]

@@ -29,10 +29,11 @@ from dibs.ledger.privacy import for_operator
 from dibs.ledger.releases import Release
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.metrics.schedules import measure_schedules
+from dibs.model.headers import FLOW
 from dibs.model.message import now_ms
 from dibs.model.parsing.ranges import Range
 from dibs.model.pauses import PausedTask
-from dibs.model.selection import Terms
+from dibs.model.selection import Terms, match_all, refuse_private, without_values
 from dibs.operations.actions import audit, impact
 from dibs.operations.actions.impact import describe_namespaces
 from dibs.operations.actions.purging import purge
@@ -320,10 +321,18 @@ class DataSource:
     def dead_before(self, queue: str, filters: DeadFilters, time: int) -> frozenset[str]:
         """Return the ids of the matching dead letters that died before `time` (ms since 1970) or have no time.
 
-        Unlike `control.dead`, this does not hold all their bodies in memory.
+        Unlike `control.dead`, this does not hold all their bodies in memory. It compares no tag of a private job,
+        because the count would confirm a guess.
         """
-        with closing(self.broker.each_dead(queue, select_dead((), filters))) as letters:
-            return frozenset(each.message.id for each in letters if each.died is None or each.died < time)
+        selection, ids = select_dead((), filters), set[str]()
+        wider = msgspec.structs.replace(selection, tags=without_values(selection.tags))
+        with closing(self.broker.each_dead(queue, wider)) as letters:
+            for letter in letters:
+                if letter.message.is_private and any(tag.name != FLOW for tag in selection.tags):
+                    refuse_private(letter.task, selection.tags)
+                if match_all(selection.tags, letter.message.tags) and (letter.died is None or letter.died < time):
+                    ids.add(letter.id)
+        return frozenset(ids)
 
     def _read_status(self) -> StatusSnapshot:
         snapshot = gather_app_status(self._app, read_ledger=self._read_queue_names)

@@ -286,8 +286,10 @@ class JobSelection(msgspec.Struct, frozen=True, kw_only=True):
     until: int | None = None
     tags: tuple[TagFilter, ...] = ()
     ids: frozenset[str] | None = None
-    #: Only with `tags`: leaves out the jobs of these tasks, which may lack the mark of a private job.
+    #: Only with `tags`: the jobs of these tasks count as private, although they may lack the mark.
     private_tasks: frozenset[str] = frozenset()
+    #: `tags` match a private job only in `Ledger.unfinished`. With this, it raises `UsageError` for one instead.
+    refuses_private: bool = False
 
 
 class SelectedJob(NamedTuple):
@@ -302,11 +304,12 @@ class SelectedJob(NamedTuple):
     #: Meaningless for a pending job.
     due: int | None
     started: int | None
+    is_private: bool
 
     @classmethod
     def of(cls, job: JobInfo) -> SelectedJob:
         """Return these fields of a job."""
-        return cls(job.id, job.task, job.queue, job.status, job.enqueued, job.attempt, job.due, job.started)
+        return cls(*(getattr(job, name) for name in cls._fields))
 
 
 class Matches(NamedTuple):

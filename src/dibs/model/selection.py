@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from typing import NoReturn
 
 import msgspec
 
+from dibs.errors import UsageError
+from dibs.model.headers import FLOW
 from dibs.model.message import Message, enqueue_time, now_ms
 from dibs.outcome import DeadLetter, cause_of
 
@@ -59,8 +62,22 @@ def match_all(filters: Iterable[TagFilter], tags: Mapping[str, str]) -> bool:
     return all(each.matches(tags) for each in filters)
 
 
+def without_values(filters: Iterable[TagFilter]) -> tuple[TagFilter, ...]:
+    """Return the conditions whose answer reveals nothing of a private job. The id of its flow is no secret."""
+    return tuple(each if each.name == FLOW else TagFilter(each.name, "", is_prefix=True) for each in filters)
+
+
+def refuse_private(task: str | None, filters: Iterable[TagFilter]) -> NoReturn:
+    """Refuse an action whose filters may match a private job, and cannot be compared with it."""
+    names = " and ".join(each.name for each in filters if each.name != FLOW)
+    raise UsageError(
+        f"A private job of {task} may match, but its {names} cannot be searched here. Nothing was changed. "
+        "Select such jobs by id, or add a filter on another task."
+    )
+
+
 def visible_tags(message: Message) -> dict[str, str]:
-    """Return the tags that are shown and searched. A private job has none."""
+    """Return the tags that are shown and indexed. A private job has none."""
     return message.tags if message.headers and not message.is_private else {}
 
 
@@ -75,11 +92,10 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
     died_before: int | None = None
     #: In ms since 1970, inclusive.
     died_since: int | None = None
+    #: They match private letters too, whose whole message every reader gets.
     tags: tuple[TagFilter, ...] = ()
     #: The id of a group of errors.
     error: str | None = None
-    #: Leaves out the letters of these tasks. A search by tag sets it, because they may lack the mark.
-    private_tasks: frozenset[str] = frozenset()
     #: When an action began, in ms since 1970. It leaves out the jobs that were enqueued and have died since.
     began: int | None = None
 
@@ -91,8 +107,7 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
             and (self.reason is None or letter.reason == self.reason)
             and (self.died_before is None or (letter.died is not None and letter.died < self.died_before))
             and (self.died_since is None or (letter.died is not None and letter.died >= self.died_since))
-            and (not self.tags or match_all(self.tags, letter.tags))
-            and letter.message.task not in self.private_tasks
+            and (not self.tags or match_all(self.tags, letter.message.tags))
             and (self.error is None or is_in_group(self.error, *cause_of(letter)[:3]))
             and (self.began is None or not _is_later(letter, self.began))
         )

@@ -24,12 +24,13 @@ from dibs.ledger.job_info import (
     JobSelection,
     Matches,
     Page,
+    SelectedJob,
     Status,
     read_cursor,
 )
 from dibs.ledger.ledger import Ledger
 from dibs.model.headers import FLOW
-from dibs.model.selection import Prefix
+from dibs.model.selection import Prefix, refuse_private, without_values
 from dibs.operations.argument_scan import ArgumentScan, Place
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.batches import in_batches, read_batches
@@ -102,31 +103,53 @@ class JobSearch:
         page = replace(tagged, jobs=jobs, next=cursor, is_cut=cursor is not None and len(jobs) < limit)
         return Found(page, "" if jobs and not others and scan.is_complete else scan.describe() + self._caveat)
 
-    def read_all(self, statuses: frozenset[Status], *, prefers_tags: bool = False) -> Matches:
+    def read_all(
+        self, statuses: frozenset[Status], *, prefers_tags: bool = False, refuses_private: bool = False
+    ) -> Matches:
         """Return all matches in these unfinished states. Unlike a page, it searches any number of arguments.
 
         With `prefers_tags`, the name of a stored or declared tag matches the arguments only of the app's tasks,
-        and of those that declare it.
+        and of those that declare it. See `JobSelection` for `refuses_private`.
+
+        Raises:
+            UsageError: a private job may match by an argument.
         """
         narrow = replace(self._selection, statuses=statuses & (self._selection.statuses or statuses))
         if not self._needs_scan:
             return self._ledger.unfinished(narrow)
         # Only this read depends on states, so a job that changes its state afterwards is still found.
         jobs, gap = self._ledger.unfinished(replace(narrow, tags=()))
-        with_tags = JobSelection(queue=narrow.queue, task=narrow.task, tags=narrow.tags)
+        with_tags = JobSelection(
+            queue=narrow.queue, task=narrow.task, tags=narrow.tags, refuses_private=refuses_private
+        )
         tagged = {job.id for job in self._ledger.unfinished(with_tags).jobs}
         names = {term.name for term in narrow.tags}
         untagged = [job for job in jobs if job.id not in tagged]
         tags, doubt = self._find_tags(names if untagged else set())
         self.tag_names = set(tags)
+        self._check_private(untagged, tags, prefers_tags=prefers_tags)
         scan = ArgumentScan(self._names, narrow, Place(), tags if prefers_tags else None)
         scan.check(self._ledger, untagged)
         self.note = scan.describe() + self._caveat + doubt if scan.found or not scan.is_complete else ""
-        for task in (task for task in self._names.private_with(names) if narrow.task in (None, task)):
-            self.note = f"{self.note} Jobs of the private task {task} never match.".strip()
         if scan.gap and (scan.has_skipped_known_task or self.tag_names != names):
             gap = f"{gap} {scan.gap}".strip()
         return Matches([job for job in jobs if job.id in tagged or job.id in scan.found], gap)
+
+    def _check_private(self, jobs: list[SelectedJob], tags: dict[str, set[str]], *, prefers_tags: bool) -> None:
+        """Refuse if only the arguments of a private job could tell whether it matches."""
+        terms = [term for term in self._selection.tags if term.name != FLOW]
+        names, known = {term.name for term in terms}, self._names.tasks
+        suspects = self._names.private_with(names)
+        private = [job for job in jobs if job.task in suspects or (job.is_private and job.task not in known)]
+        if not private:
+            return
+        with_names = JobSelection(ids=frozenset(job.id for job in private), tags=without_values(terms))
+        tagged = {job.id for job in self._ledger.unfinished(with_names).jobs}
+        are_tags = prefers_tags and (tagged or tags.keys() >= names)
+        for job in private:
+            may_take = job.task in known or not are_tags or any(job.task in tasks for tasks in tags.values())
+            if job.task and may_take and job.id not in tagged:
+                refuse_private(job.task, terms)
 
     def _find_tags(self, names: set[str]) -> tuple[dict[str, set[str]], str]:
         """Return the names that are tags, each with the workers' tasks that declare it, and why those are unknown."""

@@ -123,7 +123,7 @@ def test_the_tags_and_headers_of_a_private_job_are_neither_shown_nor_searched(ap
     drain_until(app, "dead", job)
 
     assert "secret" not in repr([job.info(), app.jobs(), list(job.watch())])
-    assert found(app, tags={"mail": Prefix("")}) == app.control.dead(tags={"mail": Prefix("")}) == []
+    assert found(app, tags={"mail": Prefix("")}) == found(app, tags={"mail": ""}) == []
     assert world.name != "rabbitmq" or "secret" not in repr(world.recorded())
 
 

@@ -11,6 +11,8 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 
+from msgspec.structs import replace
+
 from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.brokers.flows.rules import SEEN
 from dibs.errors import BadOption
@@ -74,7 +76,9 @@ class BulkCancel:
         #: The last enqueued first, so that cancelling the first job of an ordered key does not start the next.
         self.jobs, self.gap = find(statuses) if find else broker.ledger.unfinished(selection)
         if selection.statuses is None and any(tag.name == FLOW for tag in selection.tags):
-            jobs = {job.id: job for job in (*self.jobs, *read_stalled(broker.ledger, selection))}
+            # A list finds no private job by its tags.
+            private = broker.ledger.unfinished(replace(selection, reason="dependency", refuses_private=True)).jobs
+            jobs = {job.id: job for job in (*self.jobs, *read_stalled(broker.ledger, selection), *private)}
             self.jobs = sorted(jobs.values(), key=lambda job: job.enqueued or 0, reverse=True)
         self.queues = sorted({job.queue for job in self.jobs})
         #: The jobs that `carry_out` has cancelled, or asked their workers to cancel.

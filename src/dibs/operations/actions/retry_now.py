@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, cast
 
+from msgspec.structs import replace
+
 from dibs.brokers.contract import Broker
 from dibs.errors import BadOption, UsageError
 from dibs.ledger.job_info import SelectedJob
@@ -61,11 +63,12 @@ def retry(
     return _end_delays(broker, found, targets, audit.describe_filters(filters))
 
 
-def find_retries(broker: Broker, filters: Mapping[str, Any]) -> list[SelectedJob]:
-    """Return the jobs that match the filters and wait for a retry."""
+def find_retries(broker: Broker, filters: Mapping[str, Any], *, refuses_private: bool = False) -> list[SelectedJob]:
+    """Return the jobs that match the filters and wait for a retry. See `JobSelection` for `refuses_private`."""
     _check_filters(filters)
     selection = select_jobs(cast("JobFilters", {**filters, "status": "delayed"}))
-    return [job for job in broker.ledger.unfinished(selection).jobs if job.attempt > 1]
+    found = broker.ledger.unfinished(replace(selection, refuses_private=refuses_private))
+    return [job for job in found.jobs if job.attempt > 1]
 
 
 def _check_filters(filters: Mapping[str, Any]) -> None:

@@ -22,7 +22,6 @@ from dibs.model.headers import CHECKPOINT, FLOW, KEYWORDS, SNOOZE_REASON, SNOOZE
 from dibs.model.journal import has_journal
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
-from dibs.model.selection import visible_tags
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Reason, RetryIn, Run
 
 #: In the headers of an entry, this marks a job that waits in the gate. Its keys could reveal private arguments.
@@ -503,7 +502,7 @@ def _visible_headers(message: Message) -> str | None:
     if KEYWORDS in message.headers and message.task is not None and not message.is_private:
         headers[KEYWORDS] = message.headers[KEYWORDS]
     if headers:
-        data = ENCODER.encode(headers | {TAGS: visible_tags(message)} | _gated_mark(message))
+        data = ENCODER.encode(headers | {TAGS: _recorded_tags(message)} | _gated_mark(message))
         if len(data) <= BODY_BYTES:
             return data.decode()
     return _tags_header(message)
@@ -511,9 +510,16 @@ def _visible_headers(message: Message) -> str | None:
 
 def _tags_header(message: Message) -> str | None:
     headers = _gated_mark(message)
-    if tags := visible_tags(message):
+    if tags := _recorded_tags(message):
         headers[TAGS] = tags
     return ENCODER.encode(headers).decode() if headers else None
+
+
+def _recorded_tags(message: Message) -> dict[str, str]:
+    """The ledger cannot be erased, so it gets only the names of a private job's tags, and the id of its flow."""
+    if message.is_private:
+        return {name: text if name == FLOW else "" for name, text in message.tags.items()}
+    return message.tags
 
 
 def _gated_mark(message: Message) -> dict[str, object]:

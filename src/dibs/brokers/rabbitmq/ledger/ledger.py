@@ -229,6 +229,7 @@ class RabbitLedger(TableLedger):
     def unfinished(self, selection: JobSelection) -> Matches:
         running, no_workers = _running(self._replies().ping(self._timeout))
         statuses = selection.statuses
+        selection = msgspec.structs.replace(selection, refuses_private=True)  # see `entries._recorded_tags`
         jobs = [
             job._replace(status="running", started=running[job.id][0].since)
             if job.id in running and job.status in _WAITING

@@ -43,7 +43,7 @@ _CANDIDATE = f"""
 ended, seq, id,
 (CAST(:task AS TEXT) IS NULL OR task = :task) AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
 AND (ended <= :began OR coalesce(enqueued, ended) NOT BETWEEN :began + 1 AND :now),
-CASE WHEN :tags > 0 THEN {queries.HEADERS} END,
+CASE WHEN :tags > 0 THEN headers END,
 task, coalesce(reason, ''), CASE WHEN CAST(:error AS TEXT) IS NOT NULL THEN {queries.LETTER_ERROR} END
 """
 # Served by dibs_dead, in its order.
@@ -231,8 +231,7 @@ class DeadLetters:
 def _fits(selection: Selection, headers: str | None, task: str | None, reason: str, error: str | None) -> bool:
     """Check the conditions that a query cannot."""
     group = selection.error
-    has_tags = task not in selection.private_tasks and tags.match(selection.tags, headers)
-    return has_tags and (group is None or is_in_group(group, task, reason, error))
+    return tags.match(selection.tags, headers) and (group is None or is_in_group(group, task, reason, error))
 
 
 def _bounded(time: int | None, default: int) -> int:

@@ -1,4 +1,4 @@
-"""Reads all unfinished jobs of a selection, for an action on them. One statement does it, so it needs no snapshot.
+"""Reads all unfinished jobs of a selection, for an action on them. Each is found by a single statement.
 
 The pages of `queries.jobs` cannot do this: a job that fails between two pages gets a new `seq`, behind the cursor.
 """
@@ -14,19 +14,22 @@ from msgspec.structs import replace
 
 from dibs.brokers.tables import queries, tags
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import FITS, HEADERS, to_status
+from dibs.brokers.tables.queries import FITS, to_status
 from dibs.brokers.tables.schema import read_time
 from dibs.brokers.tables.states import DELAYED, DUE, READY, RUNNING
 from dibs.ledger.job_info import UNFINISHED, JobSelection, SelectedJob
 from dibs.model.error_groups import kind_of
+from dibs.model.headers import FLOW
+from dibs.model.selection import refuse_private, without_values
 
 #: The jobs of a tag are looked up if there are at most this many. Otherwise the unfinished jobs are checked.
 _MOST_TAGGED = 20_000
 
 _JOBS = f"""
-SELECT seq, id, task, queue, state, enqueued, attempt, {DUE}, started, CASE WHEN :has_tags = 1 THEN {HEADERS} END,
+SELECT seq, id, task, queue, state, enqueued, attempt, {DUE}, started, private,
+       CASE WHEN :has_tags = 1 THEN headers END,
        CASE WHEN private = 0 AND CAST(:error AS TEXT) IS NOT NULL THEN error END
-FROM dibs_jobs WHERE {{}} AND CASE WHEN {FITS} THEN 1 END = 1
+FROM dibs_jobs WHERE {{}} AND CASE WHEN private >= :is_only_private AND {FITS} THEN 1 END = 1
 """
 # Each part is served by its state's own index alone.
 PLACES = f"""
@@ -44,29 +47,46 @@ def read(
 ) -> list[SelectedJob]:
     """See `Ledger.unfinished`, and `queries.scope` for the arguments."""
     statuses = UNFINISHED if selection.statuses is None else UNFINISHED & selection.statuses
+    if selection.reason == "dependency":  # a stalled job is stored as delayed
+        statuses = frozenset({"dead"})
     hidden = hidden if selection.queue is None else ()
-    ids = _narrow_ids(connection, selection)
     wanted = queries.parameters(replace(selection, statuses=statuses), prefix, hidden, now, None) | {
         "has_tags": int(bool(selection.tags)),
         "reads_ready": int("ready" in statuses),
         "reads_delayed": int(bool(statuses - {"running"})),  # a ready job may be stored as delayed
         "reads_running": int("running" in statuses),
-        "ids": json.dumps(list(ids or ())),
+        "is_only_private": 0,
     }
-    found: list[tuple[int, int, SelectedJob]] = []
-    rows = connection.execute(IN_STATES if ids is None else NAMED, wanted)
-    for seq, job_id, task, queue, state, enqueued, attempt, due, started, headers, error in rows:
-        is_in_group = selection.error is None or kind_of(task, None, error).id == selection.error
-        if is_in_group and task not in selection.private_tasks and tags.match(selection.tags, headers):
+    refuses = selection.refuses_private and any(tag.name != FLOW for tag in selection.tags)
+    found: dict[str, tuple[int, int, SelectedJob]] = {}
+    refused: list[str | None] = []
+    rows = (
+        row for query, more in _searches(connection, selection) for row in connection.execute(query, wanted | more)
+    )
+    for seq, job_id, task, queue, state, enqueued, attempt, due, started, private, headers, error in rows:
+        if selection.error is not None and kind_of(task, None, error).id != selection.error:
+            continue
+        is_private = bool(private) or task in selection.private_tasks
+        if refuses and is_private and tags.match(without_values(selection.tags), headers):
+            refused.append(task)
+        elif tags.match(selection.tags, headers):
             name, status = sys.intern(queue.removeprefix(prefix)), to_status(state, due, now)
-            job = SelectedJob(job_id, task, name, status, read_time(enqueued), attempt, due, started)
-            found.append((enqueued or 0, seq, job))
-    return [job for _, _, job in sorted(found, reverse=True)]
+            job = SelectedJob(job_id, task, name, status, read_time(enqueued), attempt, due, started, is_private)
+            found[job_id] = enqueued or 0, seq, job
+    if refused:  # not in the loop, whose unfinished statement would keep its snapshot
+        refuse_private(refused[0], selection.tags)
+    return [job for _, _, job in sorted(found.values(), reverse=True)]
 
 
-def _narrow_ids(connection: Connection, selection: JobSelection) -> frozenset[str] | None:
-    """Return the selection's ids, or else those of a rare tag. None if all unfinished jobs must be checked."""
+def _searches(connection: Connection, selection: JobSelection) -> list[tuple[str, dict[str, object]]]:
+    """Return the statements that read the selection's ids, or else a rare tag, or else all unfinished jobs."""
     if selection.ids is not None:
-        return selection.ids
+        return [(NAMED, {"ids": json.dumps(list(selection.ids))})]
     rare = (tag for tag in selection.tags if tags.count(connection, tag, _MOST_TAGGED + 1) <= _MOST_TAGGED)
-    return None if (tag := next(rare, None)) is None else frozenset(tags.jobs(connection, tag, _MOST_TAGGED))
+    if (tag := next(rare, None)) is None:
+        return [(IN_STATES, {})]
+    # The index has no tag of a private job, because it could not erase it.
+    return [
+        (NAMED, {"ids": json.dumps(tags.jobs(connection, tag, _MOST_TAGGED))}),
+        (IN_STATES, {"is_only_private": 1}),
+    ]
