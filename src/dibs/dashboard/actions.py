@@ -19,7 +19,7 @@ from dibs.model.message import now_ms
 from dibs.model.parsing.amounts import parse_rate, parse_seconds
 from dibs.operations.actions import audit, impact
 from dibs.operations.actions.retry_now import find_retries, retry
-from dibs.operations.limits import reset_limit, set_limit
+from dibs.operations.limits import reset_limit, resume_limit, set_limit
 from dibs.operations.search import DeadFilters
 from dibs.text.rates import format_period
 
@@ -76,7 +76,7 @@ def _pause_task(source: DataSource, form: Form) -> int:
 
 
 def _ask_retry(source: DataSource, form: Form) -> Confirmation:
-    jobs = find_retries(source.broker, _retry_filters(source, form))
+    jobs = find_retries(source.broker, _retry_filters(source, form), refuses_private=True)
     text = f"Start the waiting retries {_describe_filters(source, form)} now?"
     hint = f"{len(jobs):,} {'job waits' if len(jobs) == 1 else 'jobs wait'} for a retry."
     return Confirmation(text, confirmed.write_jobs(now_ms(), Matches(jobs)), hint=hint)
@@ -85,7 +85,8 @@ def _ask_retry(source: DataSource, form: Form) -> Confirmation:
 def _retry(source: DataSource, form: Form) -> int:
     filters = _retry_filters(source, form)
     counted = confirmed.read_jobs(form, source.ledger)
-    retries = retry(source.broker, (), filters, is_all=not filters, found=counted and counted.jobs)
+    found = counted.jobs if counted else find_retries(source.broker, filters, refuses_private=True)
+    retries = retry(source.broker, (), filters, is_all=not filters, found=found)
     retries.raise_if_refused(source.broker)
     return len(retries.changed)
 
@@ -127,7 +128,7 @@ def _resume_key(source: DataSource, form: Form) -> int:
     if source.hides_arguments:  # the count would confirm a guess
         raise BadQuery("This dashboard hides keys. Resume the whole limit instead.")
     name, _, label = form.one("key").partition("\t")
-    return source.control.resume_limit(name, key=label)
+    return resume_limit(source.broker, name, label, is_typed=True)
 
 
 def _ask_rate(source: DataSource, form: Form) -> Confirmation:
