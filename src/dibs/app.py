@@ -29,7 +29,7 @@ from dibs.current import CurrentJob
 from dibs.errors import BadOption, BadTask, UnknownTask
 from dibs.execution.hooks import Around, Hooks, JobCall
 from dibs.functions.listener import Listener, make_listener, warn_of_parameters
-from dibs.header import Header
+from dibs.header import Header, name_of
 from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
@@ -37,6 +37,7 @@ from dibs.model import codec
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
+from dibs.model.key_headers import KeyHeaders
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name
@@ -228,6 +229,7 @@ class Dibs:
             state.gating.add(task.name, rule.limits, is_unique=is_unique, is_fair=is_fair)
         state.private_tasks.declare(task.name, is_private=bool(task.options.private))
         task._in_thread = self._in_any_thread  # noqa: SLF001
+        task._key_headers = KeyHeaders(self._hooks.headers, rule.unique_headers if rule else ())  # noqa: SLF001
         state.tasks[task.name] = task
         state.origins.record()
         if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task
@@ -294,6 +296,26 @@ class Dibs:
             BadName, BadOption: a value is invalid.
         """
         self._app_state.queues.choose(name, type)
+        self._app_state.origins.record()
+
+    def header(self, name: str, *, in_unique_key: bool) -> None:
+        """Declare whether a header tells unique calls apart. A unique call with an undeclared header is refused.
+
+        Tracing headers need no declaration, nor does one that the task's `unique=` names.
+
+        Args:
+            name: as in `using(headers=...)` or an `on_enqueue` hook.
+            in_unique_key: True makes the value part of every unique key of the app, as for a tenant. A missing header
+                counts as None. With False, calls that differ in it are merged, as for a request id.
+
+        Raises:
+            BadOption: a value is invalid, or contradicts an earlier declaration.
+        """
+        name = name_of(Header(name))
+        if not isinstance(in_unique_key, bool):
+            raise BadOption(f"Header {name!r}: in_unique_key={in_unique_key!r:.80}: must be True or False.")
+        if self._hooks.headers.setdefault(name, in_unique_key) != in_unique_key:
+            raise BadOption(f"Header {name!r} is already declared with in_unique_key={not in_unique_key}. Keep one.")
         self._app_state.origins.record()
 
     def on_start[F: Callable[..., Any]](self, hook: F) -> F:

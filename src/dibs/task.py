@@ -27,6 +27,7 @@ from dibs.model.headers import (
     TAGS_OFF,
     TIMEOUT,
 )
+from dibs.model.key_headers import KeyHeaders
 from dibs.model.keyring import KEYRING
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
@@ -94,6 +95,8 @@ class Task(Generic[P, C, R]):
         self._namespace = namespace
         #: None if the task is not unique, limited or fair.
         self._key_rule: KeyRule | None = None
+        #: The app adds its declarations, also later ones.
+        self._key_headers = KeyHeaders()
         #: `tags=`, `unique=`, `limit=` and `fair=` as they were given. A stored schedule uses them to detect a
         #: change.
         self._selections: tuple[Sequence[str | Header], object, object, object] = ((), None, None, None)
@@ -194,7 +197,8 @@ class Task(Generic[P, C, R]):
             tags: names and values by which to find the job. They are added like headers, and win over the tags
                 from arguments. A value of None gives no tag.
             key: a JSON value, usually a str, that replaces the key of `unique=`. It makes the call unique even if the
-                task is not, and does not affect `limit=`. None clears that of an earlier `using`.
+                task is not, and does not affect `limit=`. The headers of the key still count. None clears that of an
+                earlier `using`.
             debounce: 0 skips the wait of a debounced task. The key's waiting job is due at once, with this call's
                 arguments.
             after: prepared calls that must be done before the job starts, or their `ended` if any end will do. They

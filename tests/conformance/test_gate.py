@@ -38,6 +38,7 @@ def retry(delivery, delay):
 
 
 def test_a_call_returns_the_waiting_job_which_keeps_its_own_arguments_headers_tags_and_id(shop):
+    shop.app.header("tenant", in_unique_key=False)
     job = shop.unique.using(headers={"tenant": 1}, tags={"n": 1}).enqueue(7, "first")
     call = shop.unique.using(headers={"tenant": 2}, tags={"n": 2}, id="own", queue="other").enqueue(7, "second")
     shop.has_merged(call, job)

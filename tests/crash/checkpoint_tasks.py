@@ -46,6 +46,7 @@ def kill_worker(bad_row: int, end: int, *, last: Checkpoint[int] = Checkpoint(0)
 
 
 def declare(on):
+    on.header("tenant", in_unique_key=True)
     return {
         "killer": on.task(name="killer")(kill_worker),
         "plain": on.task(name="plain", retries=0)(walk),

@@ -10,7 +10,6 @@ from dibs.model.headers import SCHEDULE
 from dibs.model.keys import LONGEST, Keys, read_keys, with_keys
 from dibs.model.merging import (
     bring_forward,
-    find_dropped,
     is_debounced_late,
     mark_replay,
     refresh,
@@ -50,7 +49,7 @@ def test_the_job_gets_the_headers_and_the_limit_key_of_the_call_without_a_warnin
 
     job = bring_forward(first, last)
 
-    assert (job.headers["a"], "b" in job.headers, find_dropped(last, first.headers)) == (2, False, [])
+    assert (job.headers["a"], "b" in job.headers) == (2, False)
     assert read_keys(job.headers) == replace(read_keys(last.headers), first_call=NOW, queues=("default", "other"))
 
 

@@ -14,6 +14,7 @@ API = Limit("api", running=1)
 
 def deploy(*, queues=(), **options):
     app = Dibs("memory://")
+    app.header("a", in_unique_key=False)
     app.sync = app.task(name="sync", **options)(lambda tenant=1, region="eu": None)
     for queue in queues:
         app.queue(queue)

@@ -67,7 +67,8 @@ def test_a_pause_without_a_limit_is_a_retry_with_a_warning(sandbox, declare, cap
     assert (outcome.delay, outcome.pauses_limit, caplog.text.count("paused nothing")) == (30, False, 1)
 
 
-def test_the_sandbox_shows_and_runs_the_last_debounced_call(sandbox, declare, starts):
+def test_the_sandbox_shows_and_runs_the_last_debounced_call(sandbox, app, declare, starts):
+    app.header("edit", in_unique_key=False)
     work = declare(unique=Unique("account", debounce=5, max_wait=11), tags="text")
     for text in "abc":
         work.using(headers={"edit": text}).enqueue(text)

@@ -22,8 +22,8 @@ from dibs.client.state import App
 from dibs.current import RUNNING, message_of
 from dibs.functions.module import advise_renaming, find_app
 from dibs.model import codec, sizes
-from dibs.model.keys import DRAFT, read_keys
-from dibs.model.merging import Merges, mark_follow_up, start_debounce
+from dibs.model.keys import DRAFT, KEYS, read_keys
+from dibs.model.merging import mark_follow_up, start_debounce
 from dibs.model.message import Message
 from dibs.model.options import Options
 from dibs.text import notices
@@ -43,7 +43,11 @@ class Enqueuer:
     def with_headers(
         self, messages: Sequence[Message], inherited: Mapping[str, Any] | None = None
     ) -> Sequence[Message]:
-        """Add the headers of the `on_enqueue` hooks, and those that the children of a fan-out have `inherited`."""
+        """Add the headers of the `on_enqueue` hooks, and those that the children of a fan-out have `inherited`.
+
+        Raises:
+            BadOption: a unique call has an undeclared header. A child may have one, because it is never merged.
+        """
         hooks, tasks = self._state.hooks, self._state.tasks
         if hooks.on_enqueue:
             messages = [hooks.add_headers(each, tasks.get(each.task or ""), inherited) for each in messages]
@@ -51,7 +55,9 @@ class Enqueuer:
             messages = [replace(each, headers={**inherited, **each.headers}) for each in messages]
         for message in messages:
             if message.headers:
-                return list(map(without_draft, messages))
+                finish, is_call = self._state.finish_key, inherited is None
+                drafted = map(without_draft, messages)
+                return [finish(each, may_refuse=is_call) if KEYS in each.headers else each for each in drafted]
         return messages
 
     @guarded
@@ -109,8 +115,6 @@ class Enqueuer:
             messages = [mark_follow_up(message, message_of(job)) for message in messages]
         if not (merged := send(messages)):
             return messages
-        if isinstance(merged, Merges):
-            self._state.header_warnings.log(merged.dropped)
         return [replace(each, id=merged.get(each.id, each.id)) for each in messages]
 
     # The other ways to enqueue

@@ -18,7 +18,7 @@ from dibs.client.gating import Gating
 from dibs.client.queues import Queues
 from dibs.functions.listener import Listener
 from dibs.functions.module import Origins
-from dibs.model.merging import HeaderWarnings
+from dibs.model.key_headers import KeyHeaders
 from dibs.model.message import Message
 from dibs.model.names import warn_if_too_long
 from dibs.model.privacy import PrivateTasks
@@ -53,6 +53,7 @@ class EnqueueHooks(Protocol):
     """The part of `dibs.execution.hooks.Hooks` that an enqueue uses."""
 
     on_enqueue: list[Any]
+    headers: dict[str, bool]
     integrations: dict[str, Any]
 
     def add_headers(self, message: Message, task: Any, inherited: Mapping[str, Any] | None) -> Message: ...
@@ -101,7 +102,14 @@ class AppState:
         self.is_in_command = False
         #: The tasks that no worker can import, until their first job has had its warning.
         self.interactive_tasks: set[str] = set()
-        self.header_warnings = HeaderWarnings()
+
+    def finish_key(self, call: Message, *, may_refuse: bool = True) -> Message:
+        """Return a call with the app's headers in its unique key, or raise `BadOption` for an undeclared one."""
+        task = self.tasks.get(call.task or "")
+        rule: KeyHeaders = KeyHeaders(self.hooks.headers) if task is None else task._key_headers  # noqa: SLF001
+        if may_refuse:
+            rule.check(call)
+        return rule.apply_to(call)
 
     def declared_broker(self, namespace: str) -> Broker:
         """Return the broker, after declaring the queues that are new."""

@@ -97,6 +97,8 @@ class Hooks:
         self.on_start: list[Callable[[], Any]] = []
         self.on_stop: list[Callable[[], Any]] = []
         self.on_enqueue: list[Callable[[dict[str, Any]], object] | TakesCall] = []
+        #: From `app.header`: whether each header is part of unique keys. The tasks share this dict.
+        self.headers: dict[str, bool] = {}
         self.on_dead: list[DeathHandler] = []
         #: Called on the thread of each step with its name, and of each `Checkpoint.save` with "". They may refuse it.
         self.before_save: list[Callable[[str], None]] = []

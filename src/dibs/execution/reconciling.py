@@ -36,6 +36,7 @@ def revise(message: Message, task: AnyTask, decoded: _Arguments) -> Message:
     """
     stored = read_keys(message.headers) or _NO_KEYS
     present = (task._key_rule or task._make_key_rule()).revise(message, stored, decoded)  # noqa: SLF001
+    present = task._key_headers.apply(present, message.headers)  # noqa: SLF001
     if present.debounce and not stored.unique:
         present = _mark_late(present, message)
     if present != stored:
@@ -73,7 +74,7 @@ def revise_delivered(
         has_right_keys = stored is _NO_KEYS
     else:
         has_right_keys = rule.matches(stored) and rule.has_same_costs(message, decoded, stored)
-    if has_right_keys:
+    if has_right_keys and (not stored.unique or task._key_headers.apply(stored, message.headers) == stored):  # noqa: SLF001
         if not _lacks_tags(message, task):
             return message, False
         revised = _add_tags(message, task, decoded)

@@ -66,7 +66,9 @@ class KeyParts(msgspec.Struct, frozen=True):
         """Return the keys with their digests and labels. `keys` must name the limit."""
         if self.unique is not None:
             digest, label = self._describe(self.task, self.unique, headers)
-            keys = replace(keys, unique=digest, unique_label=label)
+            keys = replace(keys, unique_label=label)
+            if digest != keys.unique_base:
+                keys = replace(keys, unique=digest, unique_base="")
         if self.by is not None:
             digest, label = self._describe(keys.limit, self.by, headers)
             keys = replace(keys, by=digest, by_label=label if self.by else "")

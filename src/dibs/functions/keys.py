@@ -45,6 +45,8 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     cost: CostRule | None = None
     select_fair: Selector | None = None
     names: KeyNames = KeyNames()
+    #: The headers that `unique=` names.
+    unique_headers: tuple[str, ...] = ()
     #: `covers_children=` of the two options.
     unique_covers: bool | None = None
     limit_covers: bool | None = None
@@ -64,7 +66,8 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             sources = self.signature._signature.parameters if names is None else names  # noqa: SLF001
             if names is None:
                 self.signature._forbid_secrets("unique", self.signature._signature.parameters)  # noqa: SLF001
-            rule = replace(rule, names=KeyNames(tuple(map(name_of, sources))))
+            headers = tuple(name_of(each) for each in sources if isinstance(each, Header))
+            rule = replace(rule, names=KeyNames(tuple(map(name_of, sources))), unique_headers=headers)
         if limit is not None:
             first, *others = check_limits(limit)
             rule = replace(rule._with_limit(first), more=tuple(map(self._with_limit, others)))  # noqa: SLF001
@@ -159,7 +162,7 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             keys = replace(keys, skips=self.skips, debounce=self.debounce, max_wait=self.max_wait)
             parts = replace(parts, unique=None)
         elif parts.unique is None:
-            keys = replace(keys.with_unique_of(Keys()), follows="", is_member=False)
+            keys = replace(keys.with_unique_of(Keys()), follows="")
         if not self.debounce:
             keys = replace(keys, first_call=0, called=0, called_seq=0, is_replay=False)
         if self.limit is None or self.limit.name != stored.limit:

@@ -132,6 +132,8 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
 
     #: A digest of the task's name and the key; "" if the job is not unique.
     unique: _Digest = ""
+    #: What `unique` was before the app's headers became part of it, or "". See `dibs.model.key_headers`.
+    unique_base: _Digest = ""
     #: The key for people, as in `customer_id=7`.
     unique_label: _Label = ""
     #: The task derived the key, although its label could be that of `using(key=...)`.
@@ -151,7 +153,7 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     is_replay: bool = False
     #: The id of the job that enqueued this one with its own key. The call is never merged into that job.
     follows: str = ""
-    #: The job belongs to a flow. It waits for its key, but it is never merged, and no call is merged into it.
+    #: The job belongs to a flow, or has an undeclared header. It waits for its key, but takes part in no merge.
     is_member: bool = False
     #: The first limit's name; "" if the job is not limited.
     limit: Annotated[str, msgspec.Meta(max_length=MAX_LIMIT_NAME)] = ""
@@ -236,6 +238,7 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     def with_unique_of(self, other: Keys) -> Keys:
         """Return the keys with the unique key of `other` and its options."""
         keys = replace(self, unique=other.unique, unique_label=other.unique_label, is_derived=other.is_derived)
+        keys = replace(keys, unique_base=other.unique_base, is_member=other.is_member)
         return replace(keys, skips=other.skips, debounce=other.debounce, max_wait=other.max_wait)
 
     def with_limit(self, name: str, terms: Terms) -> Keys:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
-
 from msgspec.structs import replace
 
 from dibs.model.checkpoints import (
@@ -21,8 +18,6 @@ from dibs.model.headers import (
     CHECKPOINT,
     JOURNAL,
     NO_DEBOUNCE,
-    OF_DJANGO_CALL,
-    PREFIX,
     SCHEDULE,
     SNOOZE_REASON,
     SNOOZES,
@@ -33,21 +28,9 @@ from dibs.model.headers import (
 )
 from dibs.model.keys import KEYS, LONGEST, Keys, read_keys, with_keys
 from dibs.model.message import Message, now_ms, without_headers
-from dibs.text import notices
 
-#: The beginnings of the headers that differ from call to call by design: those of dibs, and those of tracing.
-_INCIDENTAL = (
-    *(PREFIX, *OF_DJANGO_CALL),
-    *("traceparent", "tracestate", "baggage", "sentry-trace", "b3", "x-b3-", "uber-trace-id", "uberctx-"),
-    *("x-datadog-", "x-amzn-trace-id", "x-cloud-trace-context", "elastic-apm-traceparent", "newrelic", "ot-tracer-"),
-)
 #: The headers that stay with a job when it takes the content of a call.
 _OF_JOB = (SCHEDULE, TICK, TICK_DISTANCE, JOURNAL, STEPS)
-#: The most warnings of one process. A program may generate the names of its headers.
-_MAX_WARNINGS = 1000
-
-#: The name of a task, and that of a header whose value a merge has dropped.
-DroppedHeader = tuple[str, str]
 
 
 def start_debounce(call: Message) -> Message:
@@ -196,52 +179,6 @@ def mark_follow_up(call: Message, running: Message) -> Message:
     own = read_keys(running.headers)
     is_own = own is not None and own.unique == keys.unique
     return with_keys(call, replace(keys, skips=False, follows=running.id)) if is_own else call
-
-
-def find_dropped(call: Message, kept: Mapping[str, Any]) -> list[DroppedHeader]:
-    """Return the headers in which a merged call differs from its job, which has `kept`. A missing one is None."""
-    if is_debounced(call):
-        return []
-    names = (name for name in {**kept, **call.headers} if not name.lower().startswith(_INCIDENTAL))
-    return [(call.task or "", name) for name in names if call.headers.get(name) != kept.get(name)]
-
-
-class Merges(dict[str, str]):
-    """The id of the job that does the work of each merged call, by the call's id."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.dropped: list[DroppedHeader] = []
-
-    def add(self, call: Message, job_id: str, kept: Mapping[str, Any]) -> None:
-        """Note that a call was merged into the job with the headers `kept`."""
-        self[call.id] = job_id
-        self.dropped += find_dropped(call, kept)
-
-    def among(self, ids: Iterable[str]) -> Merges:
-        """Return the merges of these calls. `dropped` stays whole, because its warnings name no call."""
-        own = Merges()
-        own.update((call, self[call]) for call in ids if call in self)
-        own.dropped = self.dropped
-        return own
-
-
-class HeaderWarnings:
-    """Logs one warning per task and header. It never sees the values, which may be secret."""
-
-    def __init__(self) -> None:
-        self._logged: set[DroppedHeader] = set()
-
-    def log(self, dropped: Iterable[DroppedHeader]) -> None:
-        """Warn of the headers that are new."""
-        for task, name in dropped:
-            if (task, name) not in self._logged and len(self._logged) < _MAX_WARNINGS:
-                self._logged.add((task, name))
-                notices.log(
-                    f"A call of the unique task {task} was merged into a job with another value of the header "
-                    f"{name!r}, and gets that job's result. If the header changes the result, as a tenant does, add "
-                    f"Header({name!r}) to unique=, or its value to using(key=...)."
-                )
 
 
 def must_continue(job: Message) -> bool:

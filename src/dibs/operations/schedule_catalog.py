@@ -56,11 +56,13 @@ def _describe(task: AnyTask) -> TaskEntry:
             if each.limit and each.terms
         ),
         key_names=rule.names if rule else KeyNames(),
+        key_headers=task._key_headers.for_supervisor(),  # noqa: SLF001
     )
     if entry.selection == DerivedOptions():
         return replace(entry, declaration=NO_DECLARATION)
     derived = (astuple(entry.selection), entry.skips, entry.debounce, entry.max_wait, entry.is_ordered)
-    return replace(entry, declaration=_checksum(derived))
+    headers = sorted(task._key_headers.declared.items()) if entry.selection.unique else []  # noqa: SLF001
+    return replace(entry, declaration=_checksum((*derived, *headers)))
 
 
 def _add_sql_parts(entry: TaskEntry, task: AnyTask) -> TaskEntry:

@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.model.headers import ORIGIN, OWN_TAGS, TAGS
+from dibs.model.key_headers import KeyHeaders
 from dibs.model.key_names import KeyNames
 from dibs.model.keys import KEYS, PRIVATE, Keys, read_keys, to_header
 from dibs.model.merging import is_debounced_late
@@ -90,6 +91,7 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     #: See `dibs.brokers.reconciling`. None for a worker of dibs 0.3, which does not reconcile.
     declaration: str | None = None
     key_names: KeyNames = KeyNames()
+    key_headers: KeyHeaders = KeyHeaders()
     #: None if the task is not unique. From here on, the fields serve `dibs_enqueue`, and only a worker fills them in.
     unique_parts: tuple[CallPart, ...] | None = None
     #: The unique key consists of all arguments.
@@ -159,7 +161,7 @@ def follow(definition: Definition, catalog: Catalog) -> Definition:
     origin = _read_origin(template.headers.get(ORIGIN)) or _infer_origin(definition, task, catalog.queues)
     headers = {name: value for name, value in template.headers.items() if name != KEYS}
     if keys := _present_keys(read_keys(template.headers), origin, task):
-        headers[KEYS] = to_header(keys)
+        headers[KEYS] = to_header(task.key_headers.apply(keys, headers))
     if origin.selection.tags != task.selection.tags:
         headers = _without_selected_tags(headers, origin, has_more=bool(task.selection.tags))
     options = {name: getattr(task, name) for name in ("queue", "priority", "keep") if name not in origin.own}

@@ -145,13 +145,6 @@ def test_an_interruption_of_the_sending_thread_costs_no_other_job(app, monkeypat
     assert (len(stored), {job.id for job in app.jobs().jobs}) == (2, {*stored, "taken"})
 
 
-def test_a_merged_call_still_warns_of_a_header_that_it_loses(app, caplog):
-    calls = [partial(app.tasks["unique"].using(headers={"tenant": name}).enqueue, "key") for name in "ab"]
-
-    assert len({each.result().id for each in together(app, *calls)}) == 1
-    assert "Header('tenant')" in caplog.text
-
-
 def test_each_read_gets_its_own_answer(app):
     delayed = app.tasks["plain"].using(delay=3600).enqueue("")
     reads = [app.job(job_id).status for job_id in ("taken", "unknown", delayed.id)]

@@ -64,6 +64,8 @@ def test_steady_calls_postpone_the_job_only_until_max_wait(shop):
 
 def test_the_last_call_gives_the_job_its_arguments_headers_and_tags(shop):
     index = debounced(shop, 0.05, max_wait=HOUR)
+    shop.app.header("first", in_unique_key=False)
+    shop.app.header("n", in_unique_key=False)
     job = index.using(headers={"first": 1, "n": 1}, tags={"first": 1, "n": 1}).enqueue(7, "first")
     index.enqueue(7, "second")
     before = now_ms() - ROUNDING
@@ -145,6 +147,7 @@ def test_a_retry_that_is_due_is_not_postponed_and_runs_with_the_last_arguments(s
 @pytest.mark.parametrize("end", ["failure", "release", "stop"])
 def test_a_job_that_runs_again_has_the_content_of_a_call_during_its_run(shop, end):
     index, worker, text = debounced(shop, 0.01), shop.consume(), "new" * 100_000
+    shop.app.header("old", in_unique_key=False)
     shop.start(job := index.using(headers={"old": 1}, tags={"n": 1}).enqueue(7, "old"), on=worker)
     following = index.using(tags={"n": 2}).enqueue(7, text)
     shop.has("index", running=1, waiting=1)

@@ -99,6 +99,7 @@ def test_a_missing_header_is_none_and_gives_no_tag(app):
 
 @in_memory
 def test_a_key_and_a_tag_by_hand_win_over_the_header(app):
+    app.header("tenant", in_unique_key=False)
     sync = add_sync(app).using(key="all", tags={"tenant": "many"})
 
     jobs = [as_tenant(name, lambda: sync.enqueue(7)) for name in "ab"]

@@ -1,6 +1,5 @@
-"""What a merge must not do: use up attempts, swallow a job's own follow-up, or drop a header in silence."""
+"""What a merge must not do: use up attempts, or swallow a job's own follow-up."""
 
-import logging
 from contextlib import closing
 
 import pytest
@@ -16,14 +15,6 @@ from tests.support.waiting import until
 def shop(app):
     with closing(Shop(app)) as made:
         yield made
-
-
-def warnings_in(caplog):
-    return [
-        each.getMessage()
-        for each in caplog.records
-        if each.levelno == logging.WARNING and "merged" in each.getMessage()
-    ]
 
 
 def test_calls_use_up_no_attempts_of_a_job_that_asked_for_a_delay(app):
@@ -99,34 +90,3 @@ def enqueue_from(delivery, task, key):
         return task.enqueue(key)
     finally:
         RUNNING.reset(token)
-
-
-def test_a_dropped_header_is_logged_once_without_its_value(shop, caplog):
-    job = shop.unique.using(headers={"tenant": "acme", "same": 1, "user": "ann"}).enqueue(7)
-
-    for tenant in ("globex", "initech"):
-        shop.has_merged(shop.unique.using(headers={"tenant": tenant, "same": 1}).enqueue(7), job)
-
-    tenant, user = sorted(warnings_in(caplog))
-    assert "task unique" in tenant
-    assert "Header('tenant')" in tenant
-    assert "Header('user')" in user
-    assert not any(value in caplog.text for value in ("acme", "globex", "initech"))
-
-
-def test_a_call_that_skips_a_running_job_logs_its_dropped_header(shop, caplog):
-    job = shop.skipping.enqueue(7)
-    shop.start(job)
-
-    shop.has_merged(shop.skipping.using(headers={"tenant": "acme"}).enqueue(7), job)
-
-    assert len(warnings_in(caplog)) == 1
-
-
-def test_tracing_headers_and_options_cause_no_warning(shop, caplog):
-    job = shop.unique.using(headers={"traceparent": "1", "baggage": "a", "tenant": None}).enqueue(7)
-    headers = {"traceparent": "2", "sentry-trace": "3", "X-B3-TraceId": "4"}
-
-    shop.has_merged(shop.unique.using(headers=headers, tags={"n": 1}, retries=1).enqueue(7), job)
-
-    assert warnings_in(caplog) == []

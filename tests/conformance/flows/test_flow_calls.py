@@ -28,6 +28,7 @@ def test_children_inherit_the_priority_and_the_headers_at_any_depth(app, mill):
     middle = mill.returning(leaf.prepare().output, name="middle")
     root = mill.returning(middle.prepare().output, unique=Unique(covers_children=True))
 
+    app.header("tenant", in_unique_key=False)
     job = root.using(priority=9, headers={"tenant": "acme"}, tags={"order": 7}).enqueue()
 
     assert mill.result(job) == [9, {"tenant": "acme"}, ["dibs-flow"]]

@@ -36,15 +36,3 @@ def test_ticks_are_skipped_while_their_job_waits_for_its_limit(stage):
     stage.until(lambda: history(app) == ["00:01 waiting", "00:02 skipped"])
     consumer.settle([(held, Done())])
     assert stage.drain(app, 1) == [first]
-
-
-def test_a_tick_that_is_merged_into_another_tenants_job_is_logged(stage, caplog):
-    app = stage.app(schedule=Every(minutes=1), unique=True)
-    app.note.using(headers={"tenant": "acme"}).enqueue()
-    stage.start(app).consumer.declare_limits({})
-    stage.until(lambda: stored(app))
-
-    stage.advance(minutes=1)
-
-    stage.until(lambda: "Header('tenant')" in caplog.text)
-    assert "acme" not in caplog.text

@@ -101,6 +101,7 @@ def has_keys(options):
 
 def make_app(url, namespace, version, has_checkpoints):
     app = Dibs(url, namespace=namespace, handover_timeout=120)
+    app.header("tenant", in_unique_key=False)
 
     def work(key: Any, outputs: list[Any], ends: list[Ended[Any]], shard: int = 5) -> Any:
         step = ENDING.get()

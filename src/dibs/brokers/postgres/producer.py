@@ -28,7 +28,6 @@ from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, HandoverUncertain, JobExists
-from dibs.model.merging import Merges
 from dibs.model.names import REMEMBERED_QUEUES
 from dibs.process.deadlines import remaining
 from dibs.process.interruptions import ensuring
@@ -71,7 +70,7 @@ class _Call:
     def __init__(self, jobs: NewJobs, lock_timeout: float) -> None:
         self.jobs = jobs
         self.lock_timeout = lock_timeout
-        self.answer: str | Merges | Exception | None = None
+        self.answer: str | dict[str, str] | Exception | None = None
         #: What was added to the jobs' times.
         self.skew = 0
         self._signal = threading.Lock()
@@ -187,14 +186,14 @@ class Producer:
     def _store_keyed(self, call: _Call, timeout: float) -> None:
         deadline = time.monotonic() + timeout
         answer = self._share(call, deadline, self._keyed.get(), self._send_keyed)
-        if isinstance(answer, Merges):
+        if isinstance(answer, dict):
             call.jobs.merged = answer
         else:
             self._store_alone(call, max(0, deadline - time.monotonic()))
 
     def _share(
         self, call: _Call, deadline: float, senders: _WaitQueue, send: Callable[[PostgresSession, _WaitQueue], None]
-    ) -> str | Merges:
+    ) -> str | dict[str, str]:
         """Return the call's answer. The thread that has the turn calls `send`, which answers all waiting calls."""
         try:
             try:

@@ -77,6 +77,8 @@ def count_jobs(connection):
 
 @pytest.mark.parametrize("app", ["", "shop.eu"], indirect=True)
 def test_a_job_is_stored_as_from_python(app, connection):
+    for header in HOSTILE, "tenant":
+        app.header(header, in_unique_key=False)
     declarations = [
         {},
         {"queue": "mail", "priority": 0, "keep": 0.5, "expires": 90, "private": True},
@@ -159,6 +161,7 @@ def keyed(app):
     1,
 )
 def test_sql_and_python_compute_the_same_key(app, connection, keyed, values, header, size):
+    app.header("free", in_unique_key=False)
     for task, arguments in zip(keyed, [values] * 5 + [{"color": Color.RED, "size": size}], strict=True):
         headers = {"free": header}
         with connection.transaction(force_rollback=True):

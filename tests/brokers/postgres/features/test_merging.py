@@ -228,6 +228,7 @@ def test_a_cancel_follows_a_call_that_a_worker_is_merging(open_shop, caller, rac
 
 def test_a_nul_in_keys_and_headers_survives_a_merge(open_shop, caller):
     shop, text = open_shop(), "a\0 \\u0000 é"
+    shop.app.header("text", in_unique_key=False)
     task = shop.both.using(headers={"text": text})
     job = task.enqueue(text, text)
     (call,) = shop.app.enqueue_in(caller, [task.using(queue="other").prepare(text, text)])

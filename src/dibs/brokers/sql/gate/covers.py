@@ -28,7 +28,7 @@ _OF_KEYS = "covered IN (SELECT value FROM json_each(?))"
 COUNT = f"SELECT covered, count(*) FROM {COVERING} AND {_OF_KEYS} GROUP BY covered"
 # The expressions hide the columns' types from the converters of the connection of `enqueue_in`.
 TAKING_CALLS = f"""
-SELECT covered || '', id || '', headers || '' FROM dibs_covers AS cover CROSS JOIN dibs_jobs
+SELECT covered || '', id || '' FROM dibs_covers AS cover CROSS JOIN dibs_jobs
 WHERE id = cover.job AND +state = {DELAYED} AND +due = {PENDING} AND {_OF_KEYS} AND takes_calls = 1
 """
 # Served by the index of the ids.
@@ -59,10 +59,9 @@ def count(connection: Connection, keys: Collection[str]) -> dict[str, int]:
     return dict(connection.execute(COUNT, (json.dumps(list(keys)),)).fetchall())
 
 
-def taking_calls(connection: Connection, unique: Collection[str]) -> dict[str, tuple[str, bytes]]:
-    """Return by key the id and the headers of the job for which `while_running="skip"` drops a call."""
-    found = connection.execute(TAKING_CALLS, (json.dumps(list(unique)),))
-    return {key: (job_id, headers.encode()) for key, job_id, headers in found}
+def taking_calls(connection: Connection, unique: Collection[str]) -> dict[str, str]:
+    """Return by key the id of the job for which `while_running="skip"` drops a call."""
+    return dict(connection.execute(TAKING_CALLS, (json.dumps(list(unique)),)).fetchall())
 
 
 def refuse_calls(connection: Connection, ids: Collection[str]) -> None:

@@ -17,7 +17,6 @@ from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import IS_PARKED
 from dibs.model.keys import KEYS, Keys, read_keys, with_keys
 from dibs.model.merging import (
-    Merges,
     bring_forward,
     count_older_call,
     is_debounced,
@@ -48,14 +47,14 @@ AND NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE place = seq AND of_queue = queu
 """  # noqa: S608 -- of constants
 
 
-def admit(connection: Connection, jobs: JobTable, calls: Sequence[Message]) -> Merges:
+def admit(connection: Connection, jobs: JobTable, calls: Sequence[Message]) -> dict[str, str]:
     """Park or merge the gated jobs among new calls, whose rows were just inserted.
 
     A merged call's row is deleted. The result maps its id to that of the job that does the work.
     """
     gated = {call.id: (call, keys) for call in calls if call.headers and (keys := read_keys(call.headers))}
     if not gated:
-        return Merges()
+        return {}
     found = jobs.gate.find(connection, list(gated))
     merger = _Merger(connection, jobs, [keys for _, keys in gated.values()])
     for job in sorted(found, key=lambda job: job.seq):
@@ -63,10 +62,10 @@ def admit(connection: Connection, jobs: JobTable, calls: Sequence[Message]) -> M
     return merger.store()
 
 
-def admit_unmerged(connection: Connection, jobs: JobTable, queues: Collection[str], prefix: str) -> Merges:
+def admit_unmerged(connection: Connection, jobs: JobTable, queues: Collection[str], prefix: str) -> dict[str, str]:
     """Do as `admit` for some calls that were stored unmerged in a caller's transaction."""
-    if not (found := jobs.gate.find_unmerged(connection, queues, MERGED_AT_ONCE)):
-        return Merges()
+    if not (found := jobs.gate.find_unmerged(connection, queues, prefix, MERGED_AT_ONCE)):
+        return {}
     merger = _Merger(connection, jobs, [job.keys for job in found])
     for job in found:
         merger.add(job, prefix)
@@ -80,7 +79,7 @@ def lock_revised(connection: Connection, jobs: JobTable, revised: Iterable[Messa
         jobs.gate.find_waiting(connection, unique)
 
 
-def admit_revised(connection: Connection, jobs: JobTable, ids: Sequence[str], prefix: str) -> Merges:
+def admit_revised(connection: Connection, jobs: JobTable, ids: Sequence[str], prefix: str) -> dict[str, str]:
     """Do as `admit` for waiting jobs that have got other keys. They keep their turns."""
     found = sorted(jobs.gate.find(connection, ids), key=lambda job: (not _must_continue(job), job.seq))
     merger = _Merger(connection, jobs, [job.keys for job in found if _meets_others(job, job.keys)])
@@ -145,10 +144,8 @@ class _Merger:
         for job in waiting:
             if not job.keys.is_member:
                 self._add_waiting(job)
-        #: By key, the id and the headers of the job that holds it.
-        self._holders = covering | {
-            job.keys.unique: (job.id, job.headers) for job in running if not job.keys.is_member
-        }
+        #: By key, the id of the job that holds it.
+        self._holders = covering | {job.keys.unique: job.id for job in running if not job.keys.is_member}
         self._now = jobs.now()
         self._changed: dict[int, GatedJob] = {}
         #: By `seq`, the jobs that take the content of a debounced call or job, with the id of the last one.
@@ -157,7 +154,7 @@ class _Merger:
         self._unshared: set[str] = set()
         #: The `seq` of each job that comes back from a run.
         self._back: set[int] = set()
-        self._merged = Merges()
+        self._merged: dict[str, str] = {}
         self._skew = jobs.skew
 
     def add(self, call: GatedJob, prefix: str) -> None:
@@ -168,7 +165,7 @@ class _Merger:
             self._unshared.add(key)
         if key and (job := self._next_waiting(call.keys)):
             message, waiting = _to_message(call, prefix, self._skew), _to_message(job, prefix, self._skew)
-            self._merged.add(message, job.id, waiting.headers)
+            self._merged[message.id] = job.id
             if call.seq >= job.last_call or not is_debounced(message):
                 self._bring_forward(job, waiting, message)
                 if is_debounced(message):
@@ -176,8 +173,7 @@ class _Merger:
             else:
                 self._count_older_call(job, waiting, message)
         elif key and call.keys.skips and key in self._holders:
-            job_id, headers = self._holders[key]
-            self._merged.add(_to_message(call, prefix, self._skew), job_id, _decode_headers(headers))
+            self._merged[call.id] = self._holders[key]
         else:
             self._changed[call.seq] = call
             self._waiting[key].append(call)
@@ -200,7 +196,7 @@ class _Merger:
             self._waiting[keys.unique].append(revised)
             return
         message, waiting = _to_message(revised, prefix, self._skew), _to_message(job, prefix, self._skew)
-        self._merged.add(message, job.id, waiting.headers)
+        self._merged[message.id] = job.id
         if not keys.debounce or _recency(revised) > _recency(job):
             self._bring_forward(job, waiting, with_keys(message, replace(keys, called_seq=_recency(revised)[1])))
             job.last_call = max(job.last_call, revised.last_call)
@@ -216,7 +212,7 @@ class _Merger:
                 self._add_waiting(job)
                 self._unshared.add(key)
 
-    def store(self, returning: Collection[int] = (), *, keeps_turns: bool = False) -> Merges:
+    def store(self, returning: Collection[int] = (), *, keeps_turns: bool = False) -> dict[str, str]:
         """Write the results, and return the merged calls. See `turns.give` for `returning`."""
         connection, gate = self._connection, self._jobs.gate
         for key in self._unshared:
@@ -235,7 +231,7 @@ class _Merger:
         """Merge a parked job into a half-done one, unless it must stay too or would make that one start over."""
         if other.keys.skips and _may_merge(other, other.keys) and not _must_continue(other):
             message, kept = _to_message(other, prefix, self._skew), _to_message(half_done, prefix, self._skew)
-            self._merged.add(message, half_done.id, kept.headers)
+            self._merged[message.id] = half_done.id
             self._bring_forward(half_done, kept, message)
             self._waiting[other.keys.unique].remove(other)
             unindex(self._connection, [other.seq])

@@ -22,7 +22,6 @@ from dibs.errors import BrokerBusy, BrokerError
 from dibs.ledger.job_info import JobInfo
 from dibs.model.checkpoints import count_saves
 from dibs.model.headers import SCHEDULE
-from dibs.model.merging import HeaderWarnings
 from dibs.model.message import Message
 from dibs.schedules.records import Record
 from dibs.schedules.registrations import Registration
@@ -73,7 +72,6 @@ class SqlScheduler:
         self._registration = msgspec.structs.replace(member, started=member.started + session.jobs.skew)
         self._worker = session.id
         self._prefix = prefix
-        self._header_warnings = HeaderWarnings()
         self._has_joined = False
         self._known = KnownRegistrations(_REGISTRATIONS, Registration)
         self._registrations: list[Registration] = []
@@ -168,7 +166,7 @@ class SqlScheduler:
                 self._registrations = list(self._known.read(self._session, self._prefix).values())
                 schedules.follow_registrations(table, table.all(only_declared=True), self._registrations, now)
             due, deadline = self._choose(table, now), time.monotonic() + _LONGEST
-            jobs = self._ticking = _Jobs(self._session, changing, self._prefix, self._header_warnings)
+            jobs = self._ticking = _Jobs(self._session, changing, self._prefix)
             self._tried_ids = jobs.ids
             with self._session.waiting_briefly() if due and self._blocked else nullcontext():
                 for first in range(0, len(due), _PART):
@@ -184,12 +182,11 @@ class SqlScheduler:
 class _Jobs:
     """The jobs of ticks, inside the transaction of a schedule."""
 
-    def __init__(self, session: WorkerSession, changing: Transaction, prefix: str, warnings: HeaderWarnings) -> None:
+    def __init__(self, session: WorkerSession, changing: Transaction, prefix: str) -> None:
         self._connection = session.connection
         self._jobs = session.jobs
         self._changing = changing
         self._prefix = prefix
-        self._header_warnings = warnings
         #: The ids that `enqueue` has chosen.
         self.ids: list[str] = []
         #: The schedule of the last of them.
@@ -216,7 +213,4 @@ class _Jobs:
         self.schedule = job.headers.get(SCHEDULE)
         # The schedule has the broker's times, and a message has this machine's.
         times = {name: at - self._jobs.skew for name in ("enqueued", "due", "expires") if (at := getattr(job, name))}
-        if merged := self._changing.insert_tick(msgspec.structs.replace(job, id=job_id, **times)):
-            self._header_warnings.log(merged.dropped)
-            return None
-        return job_id
+        return None if self._changing.insert_tick(msgspec.structs.replace(job, id=job_id, **times)) else job_id

@@ -18,15 +18,7 @@ from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Enqueued, Merged, Noted
 from dibs.model.checkpoints import UNSAVED
 from dibs.model.headers import CHECKPOINT
-from dibs.model.merging import (
-    bring_forward,
-    find_dropped,
-    is_debounced,
-    is_debounced_late,
-    must_continue,
-    restart,
-    restarts,
-)
+from dibs.model.merging import bring_forward, is_debounced, is_debounced_late, must_continue, restart, restarts
 from dibs.model.message import Message
 
 #: How many merged ids are remembered.
@@ -97,7 +89,7 @@ class Merger:
         self._covers.on_cancel({self._aliases.get(job_id, job_id) for job_id in notice.ids})
 
     def _find_target(self, call: BacklogJob, now: int) -> BacklogJob | None:
-        if not (call.is_call and call.keys.unique) or call.token in self._registry.holders:
+        if not (call.is_call and call.keys.unique) or call.keys.is_member or call.token in self._registry.holders:
             return None
         while (entry := self._waitlist.find_waiting(call.keys.unique, now)) is not None:
             waiting = self._backlog.jobs[entry.token]
@@ -114,22 +106,17 @@ class Merger:
 
     def _skip_if_covered(self, call: BacklogJob, now: int) -> bool:
         """Drop a call that skips while a pending job holds its key. Return whether it was dropped."""
-        if not (call.is_call and call.keys.skips) or call.token in self._registry.holders:
+        if not (call.is_call and call.keys.skips) or call.keys.is_member or call.token in self._registry.holders:
             return False
         pending = self._covers.find(call.keys.unique)
         if pending is None or self._canceller.was_requested(pending, before=call):
             return False
-        message = self._backlog.load(call)
-        self._step.dropped_headers += find_dropped(message, pending.headers)
-        self._end_call(call, message, pending, None, now, is_waiting=False)
+        self._end_call(call, self._backlog.load(call), pending, None, now, is_waiting=False)
         return True
 
     def _merge(self, call: BacklogJob, target: BacklogJob, now: int) -> bool:
         """End a call, and bring its target forward. Return False if the target is running, and so is unchanged."""
         message, is_waiting = self._backlog.load(call), target.token not in self._registry.holders
-        if target.token not in self._kept:
-            self._kept[target.token] = self._backlog.load(target).headers
-        self._step.dropped_headers += find_dropped(message, self._kept[target.token])
         content = None
         if is_waiting:
             self._restart(target, message, now)
@@ -148,7 +135,8 @@ class Merger:
 
     def _restart(self, target: BacklogJob, call: Message, now: int) -> None:
         """Reset the progress, once per step. `bring_forward` cannot: `BacklogJob.message` has no headers."""
-        kept = self._kept[target.token]
+        if (kept := self._kept.get(target.token)) is None:
+            kept = self._kept[target.token] = self._backlog.load(target).headers
         if target.token not in self._restarted and restarts(replace(target.message, headers=kept), call):
             self._restarted.add(target.token)
             self._backlog.rewrite(target, restart(self._backlog.load(target)))
@@ -192,7 +180,8 @@ class Merger:
         return job.is_retry or (job.keys.skips and must_continue(self._backlog.load(job)))
 
     def _may_merge(self, job: BacklogJob) -> bool:
-        return not (job.is_member or is_debounced_late(job.keys)) and self._lifecycle.is_waiting(job)
+        is_apart = job.is_member or job.keys.is_member or is_debounced_late(job.keys)
+        return not is_apart and self._lifecycle.is_waiting(job)
 
     def _find_duplicate(self, job: BacklogJob, now: int) -> BacklogJob | None:
         if job.keys.debounce:  # the waitlist would search all its late jobs

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from dibs.brokers.rabbitmq.gate.protocol import Answer, Barrier, Gone, WorkOrder
 from dibs.brokers.rabbitmq.ledger.entries import Entry
 from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp
-from dibs.model.merging import DroppedHeader
 from dibs.model.message import Message
 
 
@@ -30,7 +29,6 @@ class LeaderStep(msgspec.Struct):
     to_control: list[Entry] = []
     #: For the log: the tasks that may have had no keys until now.
     newly_gated: list[str] = []
-    dropped_headers: list[DroppedHeader] = []
     #: When to take the next step even if nothing arrives, in ms since 1970.
     next_at: int | None = None
     #: Whether `acknowledged` has copies of jobs that have ended.

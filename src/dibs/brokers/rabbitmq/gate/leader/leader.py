@@ -39,7 +39,6 @@ from dibs.brokers.rabbitmq.queues.gate_stamp import address_to_gate
 from dibs.brokers.rabbitmq.queues.topology import GATE
 from dibs.errors import BrokerError, BrokerUnavailable, DibsError
 from dibs.model.diagnostics import Unreconciled
-from dibs.model.merging import HeaderWarnings
 from dibs.model.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -65,7 +64,6 @@ class GateLeader:
         self._term: _Term | None = None
         self._announcing: asyncio.Task[None] | None = None
         self._has_connected = False
-        self._warnings = HeaderWarnings()
         #: The link's thread may call `_serve` before `link` is assigned.
         self._linking = threading.Lock()
         with self._linking:
@@ -96,7 +94,7 @@ class GateLeader:
             self._announcing = asyncio.create_task(self._announce(connection))
             await asyncio.wait([self._announcing], timeout=TICK)  # jobs must run while that stream is down
         with contextlib.closing(GateBacklog()) as backlog:
-            self._term = _Term(self._context, connection, backlog, self._warnings, link)
+            self._term = _Term(self._context, connection, backlog, link)
             try:
                 await self._term.run()
             finally:
@@ -115,15 +113,9 @@ class _Term:
     _publisher: Publisher[str]
 
     def __init__(
-        self,
-        context: GateContext,
-        connection: AmqpConnection,
-        backlog: GateBacklog,
-        warnings: HeaderWarnings,
-        link: CandidateLink,
+        self, context: GateContext, connection: AmqpConnection, backlog: GateBacklog, link: CandidateLink
     ) -> None:
         self._names = context.names
-        self._warnings = warnings
         self.link = link
         self._connection = connection
         self._recorder = LeaderRecorder(context.producer) if context.has_ledger else None
@@ -203,8 +195,6 @@ class _Term:
 
     async def _carry_out(self, step: LeaderStep) -> None:
         names = self._names
-        with contextlib.suppress(DibsError):  # a logging handler that enqueues must not end the term
-            self._warnings.log(step.dropped_headers)
         if self._recorder is not None:
             await self._recorder.write(step.records)
         self._check()
