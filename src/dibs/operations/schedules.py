@@ -182,7 +182,13 @@ class Schedules:
         if name in self._declared:
             raise BadName(f"Schedule {name!r} is already declared. Give each its own name, such as {name + '-2'!r}.")
         changes.check_count(name, len(self._declared))
-        self._declared[name] = define
+        state = state_of(self._app)
+
+        def finish() -> Definition:  # at each use, because a header may be declared after the schedule
+            definition = define()
+            return replace(definition, template=state.finish_key(definition.template))
+
+        self._declared[name] = finish
 
     def _pack(self) -> bytes:
         """Return `Registration.declared`. Raises `UnknownQueue` for a queue that the app lacks."""
