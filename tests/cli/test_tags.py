@@ -4,6 +4,7 @@ from contextlib import closing
 
 import pytest
 
+from dibs import Dibs
 from dibs.outcome import Dead
 from tests.support.searching import ODD, bury, jobs
 from tests.support.waiting import job, receive, until
@@ -31,6 +32,18 @@ def test_the_same_words_find_replay_and_drop_jobs(shell, shared_world):
     until(lambda: shell.ok("dead", "replay", "order=4711", "--yes").out == "replayed 1\n")
     until(lambda: shell.ok("dead", "drop", "order=47*", "--yes").out == "dropped 2\n")
     until(lambda: dead(shell, "mail") == {"c", "odd", "order=5"})
+
+
+def test_a_private_job_is_cancelled_by_its_tag_without_an_app(shell, tmp_path):
+    shell.env["DIBS_URL"] = f"sqlite:///{tmp_path}/private.db"
+    shell.env.pop("DIBS_APP", None)
+    with closing(Dibs(shell.env["DIBS_URL"])) as app:
+        send = app.task(name="send", tags="user", private=True)(lambda user, text: None)
+        own, other = send.enqueue("a*", text="x"), send.enqueue("ann", text="x")
+
+        assert "A private job of send may match" in shell.refused("cancel", "text=x", "--yes")
+        assert shell.ok("cancel", r"user=a\*", "--yes").out == "cancelled 1\n"
+        assert (own.status(), other.status()) == ("cancelled", "ready")
 
 
 def test_a_queue_options_and_terms_combine_in_any_order(buried):

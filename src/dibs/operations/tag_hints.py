@@ -43,7 +43,7 @@ def _explain(name: str, pattern: str | Prefix, search: Callable[..., Page], argu
         if name not in parameters:
             return _explain_name(name, pattern, names | parameters, arguments)
         if pattern in {"True", "False"}:
-            return f"Did you mean {name}={pattern.lower()}?"
+            return f"Did you mean {name}={str(pattern).lower()}?"
     if pattern in {"None", "null"}:
         return f"A value of None gives no tag. To find the jobs that have one, search for {name}=*"
     typed = pattern.text if isinstance(pattern, Prefix) else pattern
