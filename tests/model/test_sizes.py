@@ -48,12 +48,12 @@ def test_headers_at_the_limits_arrive_unchanged(app):
     assert arrived == sent
 
 
-def test_headers_that_rabbitmq_changes_get_a_warning(app):
+def test_headers_that_rabbitmq_changes_are_refused(app):
     for headers in ({"n" * 256: 1}, {"a": [{"ü" * 128: 1}]}, {"a": 2**63}):
-        with pytest.warns(UserWarning, match="on RabbitMQ") as caught:
+        with pytest.raises(BadArguments, match="Put the value into the body"):
             app.send("events", "hello", headers=headers)
 
-        assert [warning.filename for warning in caught] == [__file__]
+        app.send("events", headers)
 
 
 def test_batches_are_checked_and_stored_messages_are_not(tmp_path):

@@ -20,6 +20,7 @@ from dibs.client.guard import guarded
 from dibs.client.imports import IMPORTS, refuse_in_import
 from dibs.client.state import App
 from dibs.current import RUNNING, message_of
+from dibs.errors import BadArguments
 from dibs.functions.module import advise_renaming, find_app
 from dibs.model import codec, sizes
 from dibs.model.keys import DRAFT, KEYS, read_keys
@@ -81,7 +82,7 @@ class Enqueuer:
                 if (keys := read_keys(message.headers)) and keys.unique:
                     require_ledger(state.connection.broker, message.task)
                 if message.task is None and (change := sizes.find_amqp_change(message.headers)):
-                    notices.warn(f"{change} Put the value into the body.")
+                    raise BadArguments(f"{change} Put the value into the body.")
         if state.interactive_tasks and state.connection.scheme.is_shared:
             for name in state.interactive_tasks.intersection(message.task for message in messages):
                 notices.warn(
