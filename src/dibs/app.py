@@ -130,7 +130,6 @@ class Dibs:
         )
         self._app_state.origins.record()
         connection.home = find_home(self._app_state.origins.creator)
-        self._covering_warnings: dict[str | None, list[str]] = {}
         try:
             self._defaults: dict[str, Any] = {**(defaults or {})}
             options, self._default_policy = split_options(self._defaults)
@@ -849,10 +848,10 @@ def _fan_out(
     app: Dibs, message: Message, result: Any, rule: KeyRule | None, most_bytes: int, *, find_rule: FindRule
 ) -> FannedOut:
     """Return the outcome of a job whose result has placeholders. Its children pass the hooks as in an enqueue."""
-    from dibs.flows.fan_out import fan_out, warn_if_undecided  # noqa: PLC0415 -- only flows need it
+    from dibs.flows.fan_out import fan_out  # noqa: PLC0415 -- only flows need it
 
     enqueuer = Enqueuer(app)
-    outcome = fan_out(
+    return fan_out(
         message,
         result,
         rule,
@@ -862,8 +861,6 @@ def _fan_out(
         send=enqueuer.capture,
         find_rule=find_rule,
     )
-    warn_if_undecided(message, rule, app._covering_warnings)  # noqa: SLF001
-    return outcome
 
 
 def _check_keep_dead(value: object) -> float:

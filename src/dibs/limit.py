@@ -47,7 +47,7 @@ class Limit:
         burst: how many jobs may start at once after an idle time. Default: 1.
         ordered: a job starts only when all older ones have ended for good, so a retry keeps its place.
         covers_children: a job that fans out counts for `running`, and keeps its place in the order, until its
-            children have ended. With False, it frees both at the fan-out. The default does too, and logs a warning.
+            children have ended. False frees both at the fan-out, which children with the same limit need.
 
     Raises:
         BadOption: a value is invalid, or contradicts another.
@@ -64,7 +64,7 @@ class Limit:
         per: float | dt.timedelta | None = None,
         burst: int | None = None,
         ordered: bool = False,
-        covers_children: bool | None = None,
+        covers_children: bool = True,
     ) -> None:
         self._name = check_limit_name(name)
         self._terms = _add_rate(name, _check_concurrency(name, running, ordered), rate, per, burst)
@@ -74,11 +74,6 @@ class Limit:
                 f"to {MAX_RUNNING:,}."
             )
         self._covers_children = _check_covers(f"Limit {name!r}: covers_children", covers_children)
-        if covers_children and running is None and not ordered:
-            raise BadOption(
-                f"Limit {name!r}: covers_children=True needs running= or ordered=True. A rate counts only starts; "
-                "to count those of the children, give their task the limit."
-            )
         self._parameters: Sources = ()
         self._given_cost: str | Header | int = 1
 
@@ -141,8 +136,8 @@ class Unique:
         debounce: seconds or a timedelta. The job starts when no call has come for this long, and has the arguments,
             headers and tags of the last call.
         max_wait: the longest that calls postpone a debounced job, from the first. Default: 10 times `debounce`.
-        covers_children: a job that fans out counts as running until its children have ended. With False, it frees
-            its key at the fan-out. The default does too, and logs a warning.
+        covers_children: a job that fans out counts as running until its children have ended. False frees its key at
+            the fan-out, which children of the same task need.
 
     Raises:
         BadOption: a value is invalid, or contradicts another.
@@ -157,7 +152,7 @@ class Unique:
         while_running: Literal["enqueue", "skip"] = "enqueue",
         debounce: float | dt.timedelta | None = None,
         max_wait: float | dt.timedelta | None = None,
-        covers_children: bool | None = None,
+        covers_children: bool = True,
     ) -> None:
         if while_running not in ("enqueue", "skip"):
             raise BadOption(f'while_running={while_running!r:.40}: must be "enqueue" or "skip".')
@@ -213,11 +208,10 @@ def check_limits(given: object) -> tuple[Limit, ...]:
     for limit in limits[1:]:
         if names.count(limit.name) > 1:
             raise BadOption(f"limit= has two limits named {limit.name!r}. Give each its own name.")
-        is_ordered, covers = limit._terms.is_ordered, limit._covers_children  # noqa: SLF001 -- of this module
-        if is_ordered or covers:
+        if limit._terms.is_ordered:  # noqa: SLF001 -- of this module
             raise BadOption(
-                f"Limit {limit.name!r} has {'ordered' if is_ordered else 'covers_children'}=True, which only the "
-                "first limit of a task may have. Put it first in limit=, or remove that option."
+                f"Limit {limit.name!r} has ordered=True, which only the first limit of a task may have. Put it first "
+                "in limit=, or remove that option."
             )
     return limits
 
@@ -301,14 +295,14 @@ def _check_waits(debounce: object, max_wait: object) -> tuple[int, int]:
     return quiet, longest
 
 
-def _check_covers(option: str, covers: object) -> bool | None:
-    if covers is None or isinstance(covers, bool):
+def _check_covers(option: str, covers: object) -> bool:
+    if isinstance(covers, bool):
         return covers
     raise BadOption(f"{option}={covers!r:.80}: must be True or False.")
 
 
 def _format_covers(covers: object) -> str:
-    return "" if covers is None else f", covers_children={covers}"
+    return ", covers_children=False" if covers is False else ""
 
 
 def _check_ms(option: str, duration: object) -> int:

@@ -9,9 +9,9 @@ from tests.conformance.flowing import Mill
 from tests.support.waiting import receive, until
 
 KEYS = {
-    "unique": {"unique": Unique(by="key", covers_children=True)},
-    "running": {"limit": Limit("shop", running=1, covers_children=True).by("key")},
-    "ordered": {"limit": Limit("shop", ordered=True, covers_children=True).by("key")},
+    "unique": {"unique": "key"},
+    "running": {"limit": Limit("shop", running=1).by("key")},
+    "ordered": {"limit": Limit("shop", ordered=True).by("key")},
 }
 
 
@@ -69,6 +69,20 @@ def test_a_call_is_skipped_while_the_children_run(mill):
     with mill.holding():
         life(mill.app.broker, call.id, lambda info: info.id == job.id)
     assert mill.result(call) == 1
+
+
+@pytest.mark.parametrize("first", [Limit("first", running=5), Limit("first", running=1, covers_children=False)])
+def test_a_further_limit_is_kept_too(mill, first):
+    child = mill.part(1)
+    task = mill.returning(child.output, limit=(first, KEYS["running"]["limit"]))
+    job, following = task.enqueue(0), task.enqueue(1)
+    mill.serve("pending", job)
+
+    with mill.holding(child, queue="parts") as (consumer, (held,)):
+        assert_waits(mill, task, following)
+        consumer.settle([(held, Done(b"1", run=a_run()))])
+
+        mill.serve("done", job, following)
 
 
 def test_only_the_key_with_the_option_covers_the_children(mill):

@@ -263,30 +263,55 @@ def test_a_private_job_passes_its_headers_only_to_private_children(app, echo):
     assert [user_headers(child.headers) for child in app.drain()[0].children] == [{}, {"token": "t"}]
 
 
+KEYED = [
+    lambda **covers: {"unique": Unique("shop", while_running="skip", **covers)},
+    lambda **covers: {"unique": Unique("shop", debounce=5, **covers)},
+    lambda **covers: {"limit": Limit("shops", running=2, **covers).by("shop")},
+    lambda **covers: {"limit": Limit("shops", ordered=True, **covers).by("shop")},
+    lambda **covers: {"limit": (Limit("rate", rate=9, burst=9), Limit("shops", running=1, **covers).by("shop"))},
+]
+
+
+@pytest.mark.parametrize("follows_advice", [False, True])
 @pytest.mark.parametrize("way", ["child", "grandchild", "output"])
-@pytest.mark.parametrize(
-    "options",
-    [
-        {"unique": Unique("shop", while_running="skip", covers_children=True)},
-        {"unique": Unique("shop", debounce=5, covers_children=True)},
-        {"limit": Limit("shops", running=2, covers_children=True).by("shop")},
-        {"limit": Limit("shops", ordered=True, covers_children=True).by("shop")},
-    ],
-)
-def test_a_child_that_needs_a_covered_key_is_refused(app, echo, options, way):
-    @app.task(name="sync", retries=8, **options)
-    def sync(shop, rest):
-        if not rest:
+@pytest.mark.parametrize("options", KEYED)
+def test_children_that_could_need_a_kept_key_are_refused(app, echo, options, way, follows_advice):
+    between = app.task(name="between")(lambda shop: sync.prepare(shop).output)
+
+    @app.task(name="sync", retries=8, **options(**{"covers_children": False} if follows_advice else {}))
+    def sync(shop, link=None):
+        if link is None:
             return shop
-        return sync.prepare(echo.prepare(rest[0]).output if way == "output" else rest[0], rest[1:]).output
+        task = between if way == "grandchild" else sync
+        return task.prepare(echo.prepare(link).output if way == "output" else link).output
 
     with Sandbox() as sandbox:
-        refused, fine = sync.enqueue(1, [2, 1] if way == "grandchild" else [1]), sync.enqueue(3, [4, 5])
+        jobs = sync.enqueue(1, 2), sync.enqueue(2, 1)
         sandbox.advance(5)
 
-        assert fine.result(0) == 5
-        with pytest.raises(JobFailed, match="A child of task sync needs the same"):
-            refused.result(0)
+        if follows_advice:
+            assert [job.result(0) for job in jobs] == [2, 1]
+        else:
+            errors = [job.error for job in app.jobs(status="dead", reason="buried").jobs]
+            assert ["covers_children=False" in error for error in errors] == [True, True]
+
+
+def test_children_may_share_a_rate_which_their_parent_does_not_keep(app):
+    task = app.task(name="down", limit=Limit("a", rate=9, burst=9))(lambda n: n and task.prepare(n - 1).output)
+    job = task.enqueue(1)
+
+    assert covering.COVERS not in app.drain()[0].message.headers
+    assert job.result(0) == 0
+
+
+def test_a_key_by_hand_is_kept(app, echo):
+    task = app.task(name="sync")(lambda: echo.using(delay=60).prepare().output).using(key="k")
+    jobs = []
+    for _ in range(2):
+        jobs.append(task.enqueue())
+        app.drain()
+
+    assert [job.status() for job in jobs] == ["pending", "ready"]
 
 
 @pytest.mark.parametrize(("still_covers", "status"), [(False, "done"), (True, "dead")])
@@ -306,40 +331,7 @@ def test_a_limit_moves_to_delayed_children_in_the_sandbox(app, still_covers, sta
         assert job.status() == status
 
 
-def test_the_keys_of_ancestors_are_bounded(app, monkeypatch):
-    monkeypatch.setattr(covering, "MOST_KEYS", 2)
-    task = app.task(name="down", unique=Unique(covers_children=True))(lambda n: n and task.prepare(n - 1).output)
-
-    for depth, status in ((2, "done"), (3, "dead")):
-        job = task.enqueue(depth)
-        app.drain()
-        assert job.status() == status
-
-
-@pytest.mark.parametrize(
-    ("options", "named"),
-    [
-        ({"unique": True}, ["Unique"]),
-        ({"unique": True, "limit": Limit("a", running=2)}, ["Unique and Limit"]),
-        ({"limit": Limit("a", ordered=True)}, ["Limit"]),
-        ({"unique": Unique(covers_children=False), "limit": Limit("a", running=1, covers_children=True)}, []),
-        ({"limit": Limit("a", rate=9, burst=9)}, []),
-        ({"fair": "shop"}, []),
-    ],
-)
-def test_keys_without_the_option_are_logged_once_per_task(app, echo, caplog, options, named):
-    task = app.task(name="sync", **options)(lambda shop: echo.prepare().output)
-
-    for shop in range(2):
-        task.enqueue(shop)
-        app.drain()
-
-    assert [record.args[0] for record in caplog.records if "covers_children" in record.msg] == named
-
-
 def test_covers_children_is_checked_and_shown():
-    assert repr(Limit("a", running=1, covers_children=True)) == "Limit('a', running=1, covers_children=True)"
+    assert repr(Limit("a", running=1, covers_children=False)) == "Limit('a', running=1, covers_children=False)"
     with pytest.raises(BadOption, match="must be True or False"):
-        Unique(covers_children="yes")
-    with pytest.raises(BadOption, match="needs running= or ordered=True"):
-        Limit("a", rate=1, covers_children=True)
+        Unique(covers_children=None)

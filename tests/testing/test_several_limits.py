@@ -43,7 +43,6 @@ def send_as_older_producer(app, limit, size):
         ([Limit(name, running=1) for name in "abcde"], "at most 4 limits"),
         ([Limit(letter * 200, running=1) for letter in "äö"], "over 600 bytes together"),
         ((ONE, Limit("books", ordered=True)), "'books' has ordered=True, which only the first"),
-        ((ONE, COVERING), "'covering' has covers_children=True, which only the first"),
         ((ONE, TOKENS.by("tenant")), "'tenant' is not a parameter"),
         ((ONE, Limit("requests", rate=2)), "Declare the Limit once"),
     ],
@@ -125,9 +124,10 @@ def test_a_job_of_an_older_producer_runs_within_the_present_limits(sandbox, app,
     assert starts == [0, 10, 20]
 
 
-def test_a_job_keeps_only_its_first_limit_for_its_children(sandbox, app, declare, starts):
+def test_a_job_keeps_only_its_covering_limits_for_its_children(sandbox, app, declare, starts):
     child = declare(ONE)
-    parent = app.task(name="parent", limit=(COVERING, ONE))(lambda: [child.using(delay=5).prepare().output])
+    freed = Limit("one", running=1, covers_children=False)
+    parent = app.task(name="parent", limit=(COVERING, freed))(lambda: [child.using(delay=5).prepare().output])
 
     parent.enqueue(), parent.enqueue()
 
@@ -141,7 +141,7 @@ def test_a_child_cannot_have_a_covered_key_as_a_further_limit(sandbox, app, decl
 
     (outcome,) = sandbox.drain()
 
-    assert "needs the same key of limit 'covering'" in outcome.error
+    assert "has the same limit 'covering'" in outcome.error
 
 
 def test_a_job_that_has_met_another_limit_starts_when_a_covered_key_is_freed(sandbox, app, declare, starts):

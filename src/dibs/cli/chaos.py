@@ -38,7 +38,7 @@ what the tasks' own records must show:
                     "unenforced" leaves out the keys, so that the check fails
   --flows           no job starts before its inputs have ended, each has their
                     results, and every flow ends
-  --flows --limits  a key with covers_children=True stays in use until the
+  --flows --limits  the key of a job that fans out stays in use until the
                     children have ended
 
 allowed exceptions:

@@ -88,8 +88,6 @@ class Runner:
         self.worker_started: int | None = None
         #: See `Standing.overruled`.
         self.superseded: Mapping[tuple[str, str], DerivedOptions] = {}
-        #: See `warn_if_uncovered`.
-        self._uncovered: set[str] = set()
         self._loading = threading.RLock()
         self._listener_bodies = {queue: DecoratedBody.of(listener.function) for queue, listener in listeners.items()}
 
@@ -179,9 +177,6 @@ class Runner:
             return message
         task, _ = loaded
         if FLOW in message.headers and _is_pending(message):
-            from dibs.flows.fan_out import warn_if_uncovered  # noqa: PLC0415 -- only flows need it
-
-            warn_if_uncovered(message, task._key_rule, self._uncovered)  # noqa: SLF001
             return revise_pending(message, task)
         needs_arguments = task._key_rule is not None or task._select_tags is not None  # noqa: SLF001
         return revise(message, task, task.signature.decode_job(message) if needs_arguments else ((), {}))

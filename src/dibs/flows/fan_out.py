@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -10,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from dibs.errors import BadArguments
-from dibs.flows.deadlocks import FindRule, find_deadlock, keepers_below
+from dibs.flows.deadlocks import FindRule, keepers_below, refuse_child
 from dibs.flows.graph import Step, collect_children, join
 from dibs.flows.inputs import Inputs
 from dibs.functions.keys import KeyRule
@@ -18,22 +17,11 @@ from dibs.job import Prepared
 from dibs.model import codec, covering
 from dibs.model.flows import FIRST_VERSION, Membership, membership_of, outputs_in, with_membership
 from dibs.model.headers import NEEDED, OF_DJANGO_CALL
-from dibs.model.keys import MAX_RUNNING, Keys, read_keys
 from dibs.model.message import Message
-from dibs.outcome import Bury, FannedOut
-from dibs.text.logformat import one_line
+from dibs.outcome import FannedOut
 
 #: Runs the `on_enqueue` hooks, which start with the given headers.
 AddHeaders = Callable[[Sequence[Message], Mapping[str, Any]], Sequence[Message]]
-
-_NOT_COVERED = (
-    "keys do not cover the children of a fan-out, so the next job of the key may run beside them; set "
-    "covers_children=True or False on the task's %s job=%s task=%s"
-)
-_COVERED_LATE = (
-    "jobs fanned out before their task got its covering key, so they do not keep it, and the next job of the key may "
-    "run beside their children task=%s"
-)
 
 
 def fan_out(
@@ -51,14 +39,14 @@ def fan_out(
 
     Raises:
         BadArguments: the rest of the result has no JSON form.
-        Bury: a child needs a key that the job or one of its ancestors keeps. A retry would not change that.
+        Bury: a child could need a key that the job or one of its ancestors keeps. A retry would not change that.
         BadOption, JobExists, MessageTooLarge: see `CallGraph`.
     """
     inputs = Inputs()
     body = inputs.stencil.write(message.body, result=inputs.encode(result), most_bytes=most_bytes)
     own = membership_of(message.headers) or Membership(message.id, FIRST_VERSION)
     headers = covering.cover(
-        message.headers, unique=bool(rule and rule.unique_covers), limit=bool(rule and rule.limit_covers)
+        message.headers, unique=rule is None or rule.unique_covers, limits=rule.covering if rule else ()
     )
     pending = replace(
         message, body=body, headers=headers, due=None, expires=None, unknown_since=None, is_suspect=False, returns=0
@@ -68,8 +56,7 @@ def fan_out(
     if ancestry := covering.ancestry_below(headers) | keepers_below(pending, rule):
         children = [replace(child, headers=child.headers | ancestry) for child in children]
         for child in children:
-            if deadlock := find_deadlock(child, find_rule):
-                raise Bury(deadlock)
+            refuse_child(child, find_rule)
     children = send(join(children, own.flow, outputs_in(pending) if NEEDED in headers else ()))
     return FannedOut(with_membership(pending, own.flow, own.version + 1), tuple(children))
 
@@ -90,27 +77,3 @@ def _inheritable(headers: Mapping[str, Any]) -> dict[str, Any]:
             with suppress(BadArguments):
                 found |= codec.copy_job_headers({name: value})
     return found
-
-
-def warn_if_undecided(message: Message, rule: KeyRule | None, warned: dict[str | None, list[str]]) -> None:
-    """Log that a job has freed keys whose option has no `covers_children=`, unless its task is in `warned`."""
-    keys = read_keys(message.headers) or Keys()
-    options = []
-    if keys.unique and (rule is None or rule.unique_covers is None):
-        options.append("Unique")
-    if keys.limit and keys.running < MAX_RUNNING and rule and rule.limit and rule.limit_covers is None:
-        options.append("Limit")
-    if options and warned.setdefault(message.task, options) is options:  # one step, because threads share it
-        fields = " and ".join(options), one_line(message.id), one_line(message.task or "none")
-        logging.getLogger("dibs.job").warning(_NOT_COVERED, *fields)
-
-
-def warn_if_uncovered(pending: Message, rule: KeyRule | None, warned: set[str]) -> None:
-    """Log that a pending job has fanned out without a key that its task now covers, unless that is in `warned`."""
-    member, kept = membership_of(pending.headers), covering.covered_keys(pending.headers) or Keys()
-    if rule is None or rule.task in warned or member is None or member.version == FIRST_VERSION:
-        return
-    lacks_limit = rule.limit_covers and rule.limit is not None and rule.limit.name != kept.limit
-    if lacks_limit or (rule.unique_covers and not kept.unique):
-        warned.add(rule.task)
-        logging.getLogger("dibs.job").warning(_COVERED_LATE, one_line(rule.task))

@@ -17,7 +17,7 @@ from dibs.header import Header, name_of
 from dibs.limit import Limit, Sources, Unique, check_limits, check_names, cost_of
 from dibs.model import codec
 from dibs.model.key_names import KeyNames, may_name
-from dibs.model.keys import MAX_KEY_BYTES, Keys, Terms, with_keys
+from dibs.model.keys import MAX_KEY_BYTES, MAX_RUNNING, Keys, Terms, with_keys
 from dibs.model.message import Message
 
 _Arguments = tuple[Sequence[Any], Mapping[str, Any]]
@@ -47,9 +47,9 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     names: KeyNames = KeyNames()
     #: The headers that `unique=` names.
     unique_headers: tuple[str, ...] = ()
-    #: `covers_children=` of the two options.
-    unique_covers: bool | None = None
-    limit_covers: bool | None = None
+    unique_covers: bool = True
+    #: A limit with only a rate has nothing to keep.
+    limit_covers: bool = False
     #: From `using(key=...)`.
     own_key: Any = None
 
@@ -91,6 +91,11 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     def limits(self) -> list[Limit]:
         """All limits of the task."""
         return [rule.limit for rule in (self, *self.more) if rule.limit is not None]
+
+    @property
+    def covering(self) -> dict[str, KeyRule]:
+        """The rule of each limit that a job keeps until its children have ended, by the limit's name."""
+        return {rule.limit.name: rule for rule in (self, *self.more) if rule.limit and rule.limit_covers}
 
     @property
     def needs_arguments(self) -> bool:
@@ -177,7 +182,7 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
         return self._fill(replace(keys, more=more), parts, message, self._find_cost(message, decoded, stored))
 
     def _with_limit(self, limit: Limit) -> KeyRule:
-        by, covers = limit._parameters, limit._covers_children  # noqa: SLF001
+        by, covers = limit._parameters, limit._covers_children and limit.running < MAX_RUNNING  # noqa: SLF001
         rule = replace(self, limit=limit, select_by=self._select("by", by) if by else None, limit_covers=covers)
         names = replace(self.names, by=tuple(map(name_of, by)) if by else None)
         return replace(rule, names=names, cost=self._make_cost_rule(limit))

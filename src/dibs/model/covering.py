@@ -1,7 +1,7 @@
-"""The keys that a job keeps after it has fanned out, with `covers_children=True`. No I/O.
+"""The keys that a job keeps after it has fanned out, unless `covers_children` is False. No I/O.
 
 The executor moves them from `dibs-keys` to `dibs-covers`. A broker counts the job as a running holder of these keys
-exactly while it is pending, so there is no lock to release. Version 0.3.0 ignores the header.
+exactly while it is pending, so there is no lock to release.
 
 A deployment can give a job a key that one of its ancestors keeps. The broker then makes that ancestor free the key,
 so no job waits for its own ancestor. If the present code would cause that again, see `dibs.flows.deadlocks`.
@@ -9,36 +9,31 @@ so no job waits for its own ancestor. If the present code would cause that again
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.errors import MessageTooLarge
 from dibs.model.keys import KEYS, Keys, read_keys, to_header
 
 COVERS = "dibs-covers"
 #: A short digest of each key that a job's ancestors keep, separated by spaces.
 _ANCESTRY = "dibs-ancestor-keys"
-#: The most keys in that header. All headers of a job must fit one AMQP frame.
-MOST_KEYS = 1000
 #: The warning of a broker, with the id of the ancestor.
 FREED = "job frees a key that it kept for its children, because one of them now needs it job=%s"
 
 
 def covered_keys(headers: Mapping[str, Any]) -> Keys | None:
-    """Return the unique key, the limit or both, which a job holds while it is pending, as they were in its run."""
+    """Return the unique key and the limits that a job holds while it is pending, as they were in its run."""
     return read_keys({KEYS: headers[COVERS]}) if COVERS in headers else None
 
 
-def cover(headers: Mapping[str, Any], *, unique: bool, limit: bool) -> dict[str, Any]:
-    """Return the headers of a job that fans out, and keeps the chosen keys. Only its first limit can stay."""
-    keys = replace(read_keys(headers) or Keys(), fair="", fair_label="", queues=(), more=())
+def cover(headers: Mapping[str, Any], *, unique: bool, limits: Container[str]) -> dict[str, Any]:
+    """Return the headers of a job that fans out, and keeps the chosen keys. `limits` has names."""
+    keys = replace(read_keys(headers) or Keys(), fair="", fair_label="", queues=())
     if not unique:
-        keys = without_key(keys, keys.unique)
-    if not limit:
-        keys = keys.without_limit()
-    return with_covered(headers, keys)
+        keys = keys.with_unique_of(Keys())
+    return with_covered(headers, _with_limits(keys, [each for each in keys.limits if each.limit in limits]))
 
 
 def with_covered(headers: Mapping[str, Any], keys: Keys) -> dict[str, Any]:
@@ -48,26 +43,21 @@ def with_covered(headers: Mapping[str, Any], keys: Keys) -> dict[str, Any]:
 
 
 def without_key(keys: Keys, key: str) -> Keys:
-    """Return covered keys without one of them, which is the unique key or the limit's key."""
-    if key != keys.unique:
-        return keys.without_limit()
-    return Keys().with_limit_of(keys)
+    """Return covered keys without one of them, which is the unique key or that of a limit."""
+    if key == keys.unique:
+        return keys.with_unique_of(Keys())
+    return _with_limits(keys, [each for each in keys.limits if each.limit_key != key])
+
+
+def _with_limits(keys: Keys, limits: Sequence[Keys]) -> Keys:
+    return replace(keys.with_limit_of(limits[0]), more=tuple(limits[1:])) if limits else keys.without_limit()
 
 
 def ancestry_below(headers: Mapping[str, Any]) -> dict[str, str]:
-    """Return the header for the children of a job that has fanned out, if it or one of its ancestors keeps a key.
-
-    Raises:
-        MessageTooLarge: they keep too many.
-    """
+    """Return the header for the children of a job that has fanned out, if it or one of its ancestors keeps a key."""
     digests = _read_ancestry(headers).split()
     if (keys := covered_keys(headers)) is not None:
         digests += [_digest(key) for key in keys.all_keys]
-    if len(digests) > MOST_KEYS:
-        raise MessageTooLarge(
-            f"The job and its ancestors would keep more than {MOST_KEYS:,} keys for their children. Use "
-            "covers_children=True only in the outer task; its keys cover all levels."
-        )
     return {_ANCESTRY: " ".join(digests)} if digests else {}
 
 

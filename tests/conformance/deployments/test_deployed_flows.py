@@ -158,7 +158,7 @@ def test_the_children_obey_the_moved_limit_and_the_job_keeps_its_unique_key(rele
 def test_children_die_if_the_present_code_gives_them_a_kept_key_and_a_replay_heals_the_flow(release, way):
     job = release(sync=COVERING).fan_out(way)
     release(sync=COVERING, page=LIMITED).finish("dead", job)
-    assert "needs the same key of limit 'supplier'" in job.info().error
+    assert "has the same limit 'supplier'" in job.info().error
 
     new = release(page=LIMITED)
     new.replay(2 if way == "ready" else 1)
@@ -193,13 +193,11 @@ def test_a_flow_ends_after_a_rollback(release):
     old.finish("done", job, old.sync.enqueue(7))
 
 
-def test_a_limit_moves_from_the_children_to_a_job_that_waits_for_them(release, caplog):
+def test_a_limit_moves_from_the_children_to_a_job_that_waits_for_them(release):
     job = release(page=LIMITED).fan_out()
     new = release(sync=COVERING)
 
     new.finish("done", job, new.sync.enqueue(7))
-
-    assert "jobs fanned out before their task got its covering key" in caplog.text
 
 
 def test_a_new_tag_finds_the_waiting_jobs_of_flows(release):

@@ -2,6 +2,7 @@
 
 import time
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -12,6 +13,8 @@ QUEUES = ("default", "other")
 #: Seconds that never pass in a test, and seconds that have passed before a call is enqueued.
 NEVER, AT_ONCE = 4000, 0.001
 
+#: Their children may have the same keys.
+_Limit, _Unique = partial(Limit, covers_children=False), partial(Unique, covers_children=False)
 #: The options of each task.
 TASKS = {
     "plain": {},
@@ -20,19 +23,19 @@ TASKS = {
     "private": {"private": True},
     "urgent": {"priority": 8},
     "fair": {"fair": "key"},
-    "unique": {"unique": "key"},
-    "skipping": {"unique": Unique(by="key", while_running="skip")},
-    "debounced": {"unique": Unique(by="key", debounce=NEVER)},
-    "single": {"limit": Limit("single", running=1).by("key")},
-    "double": {"limit": Limit("double", running=2).by("key")},
-    "ordered": {"limit": Limit("ordered", ordered=True).by("key")},
-    "rated": {"limit": Limit("rated", rate=1, per=NEVER, burst=3).by("key")},
-    "costly": {"limit": Limit("costly", rate=10, per=10 * NEVER, burst=12).by("key").cost("shard")},
+    "unique": {"unique": _Unique("key")},
+    "skipping": {"unique": _Unique(by="key", while_running="skip")},
+    "debounced": {"unique": _Unique(by="key", debounce=NEVER)},
+    "single": {"limit": _Limit("single", running=1).by("key")},
+    "double": {"limit": _Limit("double", running=2).by("key")},
+    "ordered": {"limit": _Limit("ordered", ordered=True).by("key")},
+    "rated": {"limit": _Limit("rated", rate=1, per=NEVER, burst=3).by("key")},
+    "costly": {"limit": _Limit("costly", rate=10, per=10 * NEVER, burst=12).by("key").cost("shard")},
     "joint": {
         "limit": (
-            Limit("joint", running=2),
-            Limit("single", running=1).by("key"),
-            Limit("costly", rate=10, per=10 * NEVER, burst=12).by("key").cost("shard"),
+            _Limit("joint", running=2),
+            _Limit("single", running=1).by("key"),
+            _Limit("costly", rate=10, per=10 * NEVER, burst=12).by("key").cost("shard"),
         )
     },
     "covering_unique": {"unique": Unique(by="key", covers_children=True)},
@@ -49,21 +52,21 @@ VERSIONS = {
     "retagged": {"tags": "shard"},
     "fair": {"fair": "key"},
     "fair by shard": {"fair": "shard"},
-    "unique": {"unique": "key"},
-    "unique by shard": {"unique": "shard"},
-    "debounced": {"unique": Unique(by="key", debounce=NEVER)},
-    "long debounced": {"unique": Unique(by="key", debounce=4 * NEVER)},
-    "single": {"limit": Limit("changing", running=1).by("key")},
-    "single by shard": {"limit": Limit("changing", running=1).by("shard")},
-    "single for all": {"limit": Limit("changing", running=1)},
-    "double": {"limit": Limit("changing", running=2).by("key")},
-    "renamed": {"limit": Limit("renamed", running=1).by("key"), "tags": "key"},
-    "rated": {"limit": Limit("changing", rate=1, per=NEVER).by("key")},
-    "slower": {"limit": Limit("changing", rate=1, per=2 * NEVER).by("key")},
-    "costly": {"limit": Limit("changing", rate=5, per=5 * NEVER).by("key").cost("shard")},
-    "ordered": {"limit": Limit("changing", ordered=True).by("key")},
-    "joint": {"limit": (Limit("changing", running=2), Limit("renamed", running=1).by("key"))},
-    "all ordered": {"limit": Limit("changing", ordered=True)},
+    "unique": {"unique": _Unique("key")},
+    "unique by shard": {"unique": _Unique("shard")},
+    "debounced": {"unique": _Unique(by="key", debounce=NEVER)},
+    "long debounced": {"unique": _Unique(by="key", debounce=4 * NEVER)},
+    "single": {"limit": _Limit("changing", running=1).by("key")},
+    "single by shard": {"limit": _Limit("changing", running=1).by("shard")},
+    "single for all": {"limit": _Limit("changing", running=1)},
+    "double": {"limit": _Limit("changing", running=2).by("key")},
+    "renamed": {"limit": _Limit("renamed", running=1).by("key"), "tags": "key"},
+    "rated": {"limit": _Limit("changing", rate=1, per=NEVER).by("key")},
+    "slower": {"limit": _Limit("changing", rate=1, per=2 * NEVER).by("key")},
+    "costly": {"limit": _Limit("changing", rate=5, per=5 * NEVER).by("key").cost("shard")},
+    "ordered": {"limit": _Limit("changing", ordered=True).by("key")},
+    "joint": {"limit": (_Limit("changing", running=2), _Limit("renamed", running=1).by("key"))},
+    "all ordered": {"limit": _Limit("changing", ordered=True)},
 }
 
 #: The `End` step that the task carries out.

@@ -19,9 +19,9 @@ _RETRIES = 10_000
 #: Seconds after which a step expires: some do so in their queue, and some while they wait for their children.
 _EXPIRES = 0.1
 _COVERING: dict[KeyKind, dict[str, Any]] = {
-    "unique": {"unique": Unique(by="key", covers_children=True)},
-    "limit": {"limit": Limit("chaos covering limit", running=1, covers_children=True).by("key")},
-    "order": {"limit": Limit("chaos covering order", ordered=True, covers_children=True).by("key")},
+    "unique": {"unique": Unique(by="key")},
+    "limit": {"limit": Limit("chaos covering limit", running=1).by("key")},
+    "order": {"limit": Limit("chaos covering order", ordered=True).by("key")},
 }
 
 

@@ -95,7 +95,7 @@ class Covers:
             return
         for key in find_kept_above(member.headers):
             for name in self._flows.table.waiting_for(self._flows.find([member.id])):
-                if name in self.held and key in (self.held[name].keys.unique, self.held[name].keys.limit_key):
+                if name in self.held and key in self.held[name].keys.all_keys:
                     self._free(name, key)
 
     def _free(self, name: str, key: str) -> None:
