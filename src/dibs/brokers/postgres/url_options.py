@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 
 from dibs.errors import BadURL
@@ -30,8 +31,8 @@ _IGNORED = frozenset(
 )
 #: asyncpg's `ssl` and pg8000's `unix_sock` are converted.
 OPTIONS = _OWN | LIBPQ | _IGNORED | {"ssl", "unix_sock"}
-#: The values of asyncpg's and JDBC's `ssl` that `sslmode` spells differently.
-_SSL_MODES = {"true": "require", "1": "require", "false": "disable", "0": "disable"}
+#: The values of `ssl` that `sslmode` spells differently. `no-verify` is from node-postgres.
+_SSL_MODES = {"true": "verify-full", "1": "verify-full", "no-verify": "require", "false": "disable", "0": "disable"}
 _SOCKET_FILE = r"(.+)/\.s\.PGSQL\.([0-9]{1,5})"
 _PLACE = ("service", "host", "unix_sock", "port", "dbname", "schema")
 #: The server cuts a longer name short.
@@ -86,7 +87,29 @@ def for_libpq(address: Address) -> dict[str, str]:
         "dbname": database,
         "sslmode": _SSL_MODES.get(ssl, ssl),
     }
+    if ssl in {"true", "1"} and "sslmode" not in options and not _names_roots(options):
+        options["sslrootcert"] = _system_roots()
     return {name: value for name, value in parts.items() if value} | options
+
+
+def _names_roots(options: dict[str, str]) -> bool:
+    """Tell whether the user has given libpq root certificates. A service may name some too."""
+    from pathlib import Path  # noqa: PLC0415 -- keeps `import dibs` light
+
+    named = [*map(options.get, ("sslrootcert", "service")), *map(os.environ.get, ("PGSSLROOTCERT", "PGSERVICE"))]
+    defaults = [os.path.expanduser("~/.postgresql"), os.path.expandvars("%APPDATA%/postgresql")]  # noqa: PTH111
+    return any(named) or any(Path(folder, "root.crt").exists() for folder in defaults)
+
+
+def _system_roots() -> str:
+    """Return the certificates that Python trusts. psycopg's own OpenSSL finds the system's only by its variables."""
+    import ssl  # noqa: PLC0415 -- slow to import
+
+    paths = ssl.get_default_verify_paths()
+    if os.environ.get(paths.openssl_cafile_env) or os.environ.get(paths.openssl_capath_env):
+        return "system"
+    bundles = [f"{paths.capath}/{name}" for name in ("ca-certificates.crt", "ca-bundle.crt") if paths.capath]
+    return paths.cafile or next(filter(os.path.isfile, bundles), "system")
 
 
 def _split(host: str) -> tuple[str, int | None]:

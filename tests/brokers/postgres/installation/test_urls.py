@@ -18,7 +18,12 @@ SECRET = "s3cr3t"
     [
         ("postgres://u:p%40@h:1/db", {"user": "u", "password": "p@", "host": "h", "port": "1", "dbname": "db"}),
         ("postgresql+psycopg2://h/db?schema=s&notify=off", {"host": "h", "dbname": "db"}),
-        ("postgresql+asyncpg://h?ssl=true&prepared_statement_cache_size=0", {"host": "h", "sslmode": "require"}),
+        (
+            "postgresql+asyncpg://h?ssl=true&sslmode=require&statement_cache_size=0",
+            {"host": "h", "sslmode": "require"},
+        ),
+        ("postgresql://h?ssl=1&sslrootcert=a", {"host": "h", "sslmode": "verify-full", "sslrootcert": "a"}),
+        ("postgresql://h?ssl=no-verify", {"host": "h", "sslmode": "require"}),
         ("postgresql://h?ssl=verify-full&pgbouncer=true", {"host": "h", "sslmode": "verify-full"}),
         ("postgis://u@h/db", {"user": "u", "host": "h", "dbname": "db"}),
         ("pgsql://h/db", {"host": "h", "dbname": "db"}),

@@ -59,6 +59,11 @@ _UNFINISHED = (
 _MASKED = (
     " The password is literally ***, as in str(engine.url). Pass engine.url.render_as_string(hide_password=False)."
 )
+_REFUSED_CERTIFICATE = "certificate verify failed|does not match host name|root certificate file"
+_UNTRUSTED = (
+    "Use a host name that the certificate has, and name its authority with sslrootcert=FILE. For an unchecked "
+    "connection, write sslmode=require"
+)
 _TIMED_OUT = "connection timeout expired"
 #: Seconds that a name server gets: at least, and while a login is under way.
 _SHORTEST_LOOKUP, _REPEATED_LOOKUP = 2.0, 0.1
@@ -261,10 +266,8 @@ def explain(failures: list[str], *, location: str, setting: str, is_masked: bool
         advice = f"Check the user and password in {setting}.{_MASKED if is_masked else ''}"
         return AccessRefused(f"{location} refused the login ({cause}). {advice}")
     if "tls" in kinds:
-        return AccessRefused(
-            f"No secure connection to {location} is possible ({cause}). Check sslmode and the certificates in "
-            f"{setting}."
-        )
+        advice = _UNTRUSTED if re.search(_REFUSED_CERTIFICATE, cause) else "Check sslmode and the certificates"
+        return AccessRefused(f"No secure connection to {location} is possible ({cause}). {advice} in {setting}.")
     if "option" in kinds:
         return BadURL(f"{location} has an invalid option: {cause}. Correct it in {setting}.")
     return BrokerUnavailable(f"Cannot connect to {location}: {cause}.")
