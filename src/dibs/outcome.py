@@ -12,6 +12,7 @@ from dibs.errors import BadOption
 from dibs.model.amounts import check_seconds
 from dibs.model.headers import NEEDED
 from dibs.model.message import Message, to_datetime
+from dibs.model.url import mask
 from dibs.model.values import Value
 from dibs.text.escaping import visible
 
@@ -240,8 +241,11 @@ def cause_of(letter: DeadLetter) -> Cause:
 
 
 def clip_error(text: str) -> str:
-    """Cut `text` to `ERROR_BYTES` by removing its middle. The start has the place, and the end has the error."""
-    data = text.encode("utf-8", "replace")
+    """Return an error's text as it is stored: with the passwords of URLs masked, and cut to `ERROR_BYTES`.
+
+    The cut removes the middle. The start has the place, and the end has the error.
+    """
+    data = mask(text).encode("utf-8", "replace")
     if len(data) <= ERROR_BYTES:
         return data.decode()
     half = ERROR_BYTES // 2 - 24

@@ -21,7 +21,6 @@ from dibs.model.deaths import DeadJob
 from dibs.model.headers import ON_DEAD
 from dibs.model.options import find_snooze
 from dibs.model.tracebacks import gist
-from dibs.model.url import mask
 from dibs.outcome import JobInterrupted, Snooze
 from dibs.text.commands import install_command
 
@@ -183,7 +182,7 @@ def _capture_exception(job: CurrentJob, error: BaseException) -> None:
 def _report_death(dead: DeadJob) -> None:
     with _scope_for(dead, dead.attempts) as scope:
         scope.set_tag("dibs.reason", dead.reason)
-        text = "" if _is_private() else mask(gist(dead.error))
+        text = "" if _is_private() else gist(dead.error)
         sentry_sdk.capture_event(_event(dead, dead.attempts, f"Job {dead.reason}", text))
     _flush()
 

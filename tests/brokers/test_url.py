@@ -224,6 +224,12 @@ def test_a_masked_address_without_a_password_shows_all_but_the_query() -> None:
         f"amqp://user:{SECRET}:with@signs@host",
         f"amqp://user:{SECRET}/slash@host",
         f"amqp://user:it's{SECRET}@host",
+        f"amqp://user:12/{SECRET}://x@host",
+        f"redis://:{SECRET}/+@host:6379/0",
+        f"    log_in(user, password='{SECRET}')",
+        f"    connect('host=h password={SECRET}')",
+        f"    password={SECRET}",
+        f"OSError: user=a, password={SECRET}",
     ],
 )
 def test_masking_a_text_leaves_no_password(text: str) -> None:
@@ -233,7 +239,22 @@ def test_masking_a_text_leaves_no_password(text: str) -> None:
     assert "***" in masked
 
 
-def test_masking_leaves_other_texts_alone() -> None:
-    text = "See https://example.org/a:b and mail a@b: amqp://host:5672/v"
-
+@pytest.mark.parametrize(
+    "text",
+    [
+        "See https://example.org/a:b and mail a@b: amqp://host:5672/v",
+        "404 for https://api:8443/users/ann@example.org and http://[::1]/@ann",
+        '{"url":"http://api:80","to":"ann@example.org"}',
+        '  File "shop.py", line 1, in sync\n    log_in(user, password=password)',
+        pytest.param("://:" * 200_000 + "amqp://:" * 100_000, id="a long text"),
+    ],
+)
+def test_masking_leaves_other_texts_alone(text):
     assert mask(text) == text
+
+
+def test_masking_keeps_the_host_if_a_mail_address_follows():
+    assert (
+        mask("amqp://u:p@host/shop is down for ann@example.org")
+        == "amqp://u:***@host/shop is down for ann@example.org"
+    )

@@ -26,6 +26,7 @@ from dibs.django.privacy import protect_private_jobs
 from dibs.django.results import FANNED_OUT, BadReturnValue, attempts_of, new_result, read_errors, task_error, update
 from dibs.execution.error_text import class_path, original_error
 from dibs.model.tracebacks import last_class
+from dibs.model.url import mask
 
 #: Each job has a context of its own, so nothing resets this.
 CURRENT_RUN: ContextVar[TaskRun | None] = ContextVar("dibs-django-run", default=None)
@@ -110,7 +111,7 @@ class TaskRun:
             if type(error) in _DECIDED_BY_WORKER or self._job.will_retry(error):
                 return
             path = class_path(type(original_error(error)))
-            self.result.errors.append(task_error(path, "".join(traceback.format_exception(error))))
+            self.result.errors.append(task_error(path, mask("".join(traceback.format_exception(error)))))
         status = TaskResultStatus.SUCCESSFUL if error is None else TaskResultStatus.FAILED
         update(self.result, status=status, finished_at=timezone.now())
         task_finished.send_robust(self._sender, task_result=self.result)

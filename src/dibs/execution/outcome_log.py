@@ -17,7 +17,6 @@ from dibs.execution.unknown_tasks import unknown_since
 from dibs.model.headers import FLOW
 from dibs.model.message import Message
 from dibs.model.tracebacks import gist, raised_in
-from dibs.model.url import mask
 from dibs.outcome import Dead, Outcome, RetryIn
 from dibs.text.logformat import indented, one_line
 
@@ -62,7 +61,7 @@ def describe(message: Message, outcome: RetryIn | Dead) -> LogEntry:
         level,
         f"{text} job=%s task=%s queue=%s attempt=%d error=%s",
         (first, job, task, queue, message.attempt, _gist(message, error, longest)),
-        mask(error).rstrip() if is_shown else "",
+        error.rstrip() if is_shown else "",
         {"job": job, "task": task, "queue": queue, "attempt": message.attempt, "reason": reason, "flow": flow},
     )
 
@@ -75,7 +74,7 @@ def _gist(message: Message, error: str, longest: int) -> str:
     has_traceback = _TRACEBACK in error  # without one, the job's own text might be mistaken for a name
     if message.is_private:
         return one_line(raised_in(error)[0][:200] if has_traceback else "") or "private"
-    return one_line(mask(gist(error) if has_traceback else error.strip().rpartition("\n")[2])[:longest])
+    return one_line((gist(error) if has_traceback else error.strip().rpartition("\n")[2])[:longest])
 
 
 def describe_failure(message: Message, outcome: Outcome) -> LogEntry | None:

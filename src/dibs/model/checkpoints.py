@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from dibs.model.headers import CHECKPOINT, JOURNAL, SNOOZE_REASON, SNOOZES, STEPS
 from dibs.model.message import Message, new_id, without_headers
+from dibs.model.url import mask
 
 #: The most bytes of JSON in all checkpoints of a job.
 CHECKPOINT_BYTES = 32 * 1024
@@ -214,7 +215,7 @@ def count_snoozes(headers: Mapping[str, Any]) -> int:
 
 def after_snooze(message: Message, reason: str) -> Message:
     """Return the message for the run after a snooze, which costs no attempt and keeps the last error."""
-    shown = "" if message.is_private else reason[:_REASON_CHARACTERS].encode(errors="replace").decode()
+    shown = "" if message.is_private else mask(reason)[:_REASON_CHARACTERS].encode(errors="replace").decode()
     headers = {**message.headers, SNOOZES: count_snoozes(message.headers) + 1, SNOOZE_REASON: shown}
     if setbacks := _count_setbacks(message):
         headers[SNOOZED_AFTER] = setbacks

@@ -13,8 +13,6 @@ import builtins
 import re
 from typing import NamedTuple
 
-from dibs.model.url import mask
-
 _HEADER = "Traceback (most recent call last):"
 _GROUP_HEADER = "  + Exception Group Traceback (most recent call last):"
 _DIRECT_CAUSE = "The above exception was the direct cause of the following exception"
@@ -107,7 +105,7 @@ def gist(text: str) -> str:
         if raised.name in {"", "CancelledError"}:  # each timeout of asyncio has this cause
             break
         if raised.path != _RETRY:
-            said += "" if str(raised) in said else mask(f", from {raised}")
+            said += "" if str(raised) in said else f", from {raised}"
             if raised.message:
                 break
     return said
@@ -120,7 +118,7 @@ def member_gists(text: str) -> str:
 
 
 def _list_members(part: str) -> str:
-    lines = [mask(gist(member).partition("\n")[0]) for member in _members(part).values()]
+    lines = [gist(member).partition("\n")[0] for member in _members(part).values()]
     return "; ".join(sorted(lines, key=len))
 
 

@@ -10,11 +10,18 @@ import msgspec
 
 from dibs.model.passwords import SECRETS
 
-#: A login with a password, in a URL inside a text.
-_LOGIN = r"(://[^\s/:'\"]*):\S*@"
 _SERVER = r"(?:amqps?|(?:postgres(?:ql)?|postgis|pg?sql|timescale(?:gis)?)(?:\+\w{1,20})?)://"
-#: As `_LOGIN`, for a password with blanks: up to the line's last '@', unless a port or a mask follows the colon.
-_LOGIN_WITH_BLANKS = rf"(?i)({_SERVER}[^\s/:'\"\[]*):(?!\*\*\*@|\d{{1,5}}[/,:\s]| )(?:(?!{_SERVER}).)*@(?=[\w\[%/])"
+_USER = r"(?!\[)[^\s/:'\"]*"
+#: A port, a mask, a blank, or a whole login with its host and database: no password with blanks begins so.
+_COMPLETE = r"\d{1,5}[/,:\s]|\*\*\*@| |[^\s@/]*@[\w.:-]+/[\w-]*[\s'\"]"
+#: The patterns of a login with a password, in a URL inside a text. None reads on into the next URL.
+_LOGINS = (
+    # A broker's password may have any character. With blanks, it reaches to the line's last '@'.
+    rf"(?i)({_SERVER}{_USER}):(?!{_COMPLETE})(?:(?!{_SERVER}).)*@(?=[\w\[%/])",
+    rf"(?i)({_SERVER}{_USER}):(?:(?!{_SERVER})\S)*@",
+    # In any other URL, an '@' behind a port is a part of the path or the query.
+    rf"(://{_USER}):(?!\d{{1,5}}[/?'\"])(?:(?!://)\S)*@",
+)
 #: A secret among a URL's options, or in libpq's `name=value` form. A quote ends it only at the end of a word, and an
 #: '&' only before another option.
 _HIDDEN_OPTION = rf"(\b(?:{'|'.join(SECRETS)})=)(?:[^\s&'\"]|&(?!\w+=)|['\"](?![\s),.:;\]]|$))+"
@@ -66,8 +73,19 @@ def of_file(path: str) -> str:
 
 def mask(text: str) -> str:
     """Return the text with the password of each URL in it masked."""
-    text = re.sub(_HIDDEN_OPTION, r"\1***", text)
-    return re.sub(_LOGIN, r"\1:***@", re.sub(_LOGIN_WITH_BLANKS, r"\1:***@", text))
+    if any(name in text for name in SECRETS):
+        text = re.sub(_HIDDEN_OPTION, _mask_option, text)
+    for login in _LOGINS if "://" in text else ():
+        text = re.sub(login, r"\1:***@", text)
+    return text
+
+
+def _mask_option(found: re.Match[str]) -> str:
+    """Keep `password=variable` in a traceback's source line, which decides the id of the error's group."""
+    text, start = found.string, found.start()
+    is_keyword = text.endswith(("(", ", ", "  "), 0, start) and re.match(r"\w+=[\w.]+[,()\[]", found[0])
+    is_source = is_keyword and re.compile(r"(?: +\| )? {4}").match(text, text.rfind("\n", 0, start) + 1)
+    return found[0] if is_source else f"{found[1]}***"
 
 
 def _quote(character: str) -> str:

@@ -144,7 +144,7 @@ def _describe(error: BaseException) -> str:
         and (file in {__file__, importlib.__file__} or file.startswith("<frozen importlib"))
     ):
         trace = trace.tb_next
-    return clip_error(mask("".join(traceback.format_exception(type(error), error, trace)).rstrip()))
+    return clip_error("".join(traceback.format_exception(type(error), error, trace)).rstrip())
 
 
 def _find_app(module: ModuleType, attribute: str) -> Dibs:

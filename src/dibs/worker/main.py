@@ -12,7 +12,6 @@ import traceback
 from typing import TYPE_CHECKING
 
 from dibs.errors import DibsError
-from dibs.model.url import mask
 from dibs.outcome import clip_error
 from dibs.system.parent import claim_socket, die_with_parent
 from dibs.system.signals import WAKING, accept
@@ -75,7 +74,7 @@ def _load(link: SupervisorLink, setup: Setup, template: TemplateProcess | None) 
     except DibsError as error:
         link.send(StartFailed(str(error)))
     except BaseException:  # noqa: BLE001 -- any error of the app's module must reach the supervisor
-        link.send(StartFailed(clip_error(mask(traceback.format_exc()))))
+        link.send(StartFailed(clip_error(traceback.format_exc())))
     sys.exit(1)
 
 

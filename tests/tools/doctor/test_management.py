@@ -2,6 +2,7 @@
 
 import base64
 import json
+import ssl
 import subprocess
 import sys
 import threading
@@ -13,6 +14,7 @@ import pytest
 from dibs.brokers.rabbitmq.admin import management
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.brokers.url import parse
+from tests.support.certificates import make_certificate
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -33,8 +35,10 @@ def listen():
     """Starts web servers that answer like an empty management API, and note each path and login."""
     with ExitStack() as stack:
 
-        def start(port=0, redirect=""):
+        def start(port=0, redirect="", tls=None):
             server = stack.enter_context(HTTPServer(("127.0.0.1", port), Handler))
+            if tls is not None:
+                server.socket = tls.wrap_socket(server.socket, server_side=True)
             server.requests, server.redirect, server.host = [], redirect, f"127.0.0.1:{server.server_port}"
             threading.Thread(target=server.serve_forever, args=(0.01,)).start()
             stack.callback(server.shutdown)
@@ -83,6 +87,20 @@ def test_the_doctor_contacts_only_the_address_that_it_was_given(rabbit_node, lis
     assert "--management is off" in off[0]
     assert not any("management" in line for line in given)
     assert api.requests[0] == ("/api/queues/%2F", "guest:guest")
+
+
+@pytest.mark.parametrize(("broker", "cause"), [("amqp://h", "self-signed"), ("amqps://h?cacert={}", "mismatch")])
+def test_a_login_is_not_sent_to_a_server_with_a_false_certificate(listen, tmp_path, broker, cause):
+    certificate = make_certificate(tmp_path, "api")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, certificate.with_suffix(".key"))
+    api = listen(tls=context)
+
+    answer = ask(broker.format(certificate), f"https://shop:secret@{api.host}")
+
+    assert cause in answer
+    assert "secret" not in answer
+    assert api.requests == []
 
 
 def test_a_login_for_tls_is_not_sent_in_plain_text(listen):

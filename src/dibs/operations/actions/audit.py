@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from dibs.errors import BrokerError
 from dibs.ledger.audit import KEEP, AuditRecord, store_or_warn
 from dibs.model.message import now_ms
+from dibs.model.url import mask
 from dibs.operations.actions import impact
 from dibs.operations.search import Moment, check_limit, select_range
 from dibs.system.identity import host_name
@@ -214,5 +215,6 @@ def _process_user() -> str | None:
 
 
 def _storable(text: str) -> str:
+    text = mask(text)
     text = text if len(text) <= _LONGEST_TEXT else text[: _LONGEST_TEXT - 1] + "…"
     return text.encode("utf-8", "backslashreplace").decode()

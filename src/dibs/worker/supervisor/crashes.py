@@ -25,6 +25,7 @@ from dibs.model.headers import SNOOZE_REASON
 from dibs.model.keys import read_keys
 from dibs.model.message import Delivery, without_headers
 from dibs.model.start_marks import bury_lost_run, has_start_mark
+from dibs.model.url import mask
 from dibs.outcome import Cancelled, Dead, Outcome, Released, RetryIn, Run
 from dibs.worker.frames import TimerStarted
 from dibs.worker.supervisor.executors.executor_process import ExecutorExit
@@ -132,7 +133,7 @@ def judge_overtime(delivery: Delivery, began: TimerStarted, run: Run, stack: lis
         "executor was killed."
     )
     if stack:
-        error = f"{format_stack(stack)}\n{error}"
+        error = mask(f"{format_stack(stack)}\n{error}")
     if began.delay is None:
         return Dead(began.reason, error, run=run)
     return RetryIn(began.delay, without_headers(delivery.message, SNOOZE_REASON).after_failure(error), run)

@@ -3,22 +3,15 @@
 import contextlib
 import shutil
 import ssl
-import subprocess
 
 import pytest
 
 from dibs import AccessRefused
 from dibs.brokers import connect
+from tests.support.certificates import make_certificate
 from tests.support.postgres_node import PostgresNode
 
 pytestmark = pytest.mark.postgres
-
-
-def make_certificate(folder, name):
-    key = f"-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key"
-    words = f"openssl req -x509 {key} -subj /CN=localhost -out {name}.crt".split()
-    subprocess.run(words, cwd=folder, check=True, capture_output=True)
-    return folder / f"{name}.crt"
 
 
 @pytest.fixture(scope="module")

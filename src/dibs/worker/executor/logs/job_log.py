@@ -10,6 +10,7 @@ import logging
 from weakref import WeakKeyDictionary
 
 from dibs.current import watch_here
+from dibs.model.url import mask
 from dibs.outcome import LOG_LINES
 from dibs.text.escaping import visible
 from dibs.text.logformat import FORMAT
@@ -70,7 +71,7 @@ class JobLog(logging.Handler):
             text = self.format(record)
         except Exception as error:  # noqa: BLE001 -- formatting calls the values' own methods, which may raise anything
             text = f"{record.levelname} a line that can't be formatted: {type(error).__name__}"
-        watch.log([_shown(line) for line in text.splitlines()[-LOG_LINES:]])
+        watch.log([_shown(line) for line in mask(text).splitlines()[-LOG_LINES:]])
 
 
 class SavedLogging:
