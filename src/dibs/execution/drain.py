@@ -31,6 +31,7 @@ from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import LogEntry, describe_failure, has_handlers, prints, write
 from dibs.execution.run import Call, Unwatched
 from dibs.execution.runner import Runner
+from dibs.execution.thread_contexts import stop_inheritance
 from dibs.ledger.job_info import Note, note_entries, note_step
 from dibs.model.checkpoints import read_saved
 from dibs.model.deaths import with_follow_ups
@@ -75,6 +76,7 @@ def drain(
     With a `catalog`, the waiting jobs are reconciled too. A sandbox needs none, because its code does not change.
     Coroutines run on the loop of `caller`, or else on a new one.
     """
+    stop_inheritance()
     stop = Event()
     work = functools.partial(_drain, broker, queues, runner, hooks, gating, catalog=catalog, caller=caller, stop=stop)
     if not _has_running_loop():

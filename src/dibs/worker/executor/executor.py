@@ -24,6 +24,7 @@ from dibs.execution.lifespan import Lifespan
 from dibs.execution.outcome_log import has_handlers
 from dibs.execution.retries import judge_timeout
 from dibs.execution.run import Call
+from dibs.execution.thread_contexts import stop_inheritance
 from dibs.functions.decorators import name_decorator
 from dibs.model.keyring import KEYRING
 from dibs.model.options import Policy
@@ -154,6 +155,7 @@ class Executor:
                 sys.exit(1)
         _hide_interruptions(self.gevent)
         self.leftovers.trace_imported()
+        stop_inheritance()
         inspection.listen(lambda: stacks.report(self.link, self.isolation.running))
         if (dumps := self.link.take_dump_pipe()) is not None:
             inspection.dump_to(dumps)
