@@ -15,6 +15,7 @@ from tests.support.workers import is_alive
 #: Shortens the five seconds after which an executor reports a run that is still going on.
 IMPATIENT = "import dibs.worker.options, dibs.worker.executor.runs.run_wrapper\n"
 IMPATIENT += "dibs.worker.options.INTERRUPT_TIMEOUT = dibs.worker.executor.runs.run_wrapper.INTERRUPT_TIMEOUT = 0.3\n"
+IMPATIENT += "dibs.worker.executor.runs.leftovers.INTERRUPT_TIMEOUT = 0.3\n"
 PROGRAMS = """
 PIPELINE = "sleep 100 & echo $! > pid.new; mv pid.new pid; wait"
 

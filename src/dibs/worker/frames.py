@@ -189,7 +189,7 @@ class Reports(msgspec.Struct, frozen=True, tag=23, array_like=True, gc=False):
 
 
 class Overdue(msgspec.Struct, frozen=True, tag=8, array_like=True):
-    """From an executor: a run was interrupted at its time limit, but is still running."""
+    """From an executor: a run was interrupted at its time limit or has left work, and that is still running."""
 
     number: int
 

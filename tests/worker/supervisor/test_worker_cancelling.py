@@ -52,6 +52,7 @@ class FakeExecutor:
         self.time_limits = TimeLimits()
         self.cancels = Cancels(self.link, lambda: None)
         self.verdicts: dict[int, Outcome] | None = None
+        self.lingering = {}
         self.posted: list[list[int]] = []
         self.is_killed = False
 

@@ -30,7 +30,7 @@ from dibs.model.keyring import KEYRING
 from dibs.model.options import Policy
 from dibs.model.url import mask
 from dibs.operations.schedule_catalog import describe_late
-from dibs.outcome import JobInterrupted, Outcome, Reason, clip_error
+from dibs.outcome import Done, JobInterrupted, Outcome, Reason, clip_error
 from dibs.system import inspection
 from dibs.system.blocking import has_green_threads
 from dibs.task import AnyTask, Task
@@ -44,7 +44,7 @@ from dibs.worker.executor.own_code import OwnCode
 from dibs.worker.executor.runs.alarms import Alarms
 from dibs.worker.executor.runs.explanations import explain_loop
 from dibs.worker.executor.runs.isolation import Isolation
-from dibs.worker.executor.runs.leftovers import Leftovers
+from dibs.worker.executor.runs.leftovers import Leftovers, must_wait
 from dibs.worker.executor.runs.progress import ProgressSender
 from dibs.worker.executor.runs.run_wrapper import FunctionWatch, Interrupter
 from dibs.worker.executor.runs.start_marks import StartWait
@@ -263,7 +263,7 @@ class Executor:
             watch.greenlet = self.gevent.getcurrent()
         self.isolation.running[watch] = message.task or "none"
         outcome = copy_context().run(call.run, watch)
-        if watch.sent is not None:
+        if watch.sent is not None or (type(outcome) is not Done and must_wait(message, outcome)):
             for delay in self.leftovers.delays(watch, message.task or "none", number, outcome):
                 time.sleep(delay)
         self.isolation.end(watch)

@@ -437,7 +437,7 @@ class Supervisor:
             case Overdue(number=number):
                 self._on_overdue(executor, number)
             case Lingering(number=number, outcome=outcome):
-                executor.mark_lingering(number, outcome)
+                self._watchdog.linger(executor, number, outcome)
             case OutcomeLogged(number=number):
                 self._client.outcome_log.confirm(executor, number)
             case RecycleRequest():
@@ -477,7 +477,7 @@ class Supervisor:
             self._saves.on_frame(executor, frame.number, frame.serial)
 
     def _on_overdue(self, executor: ExecutorHandle, number: int) -> None:
-        """Send no more jobs to an executor in which a run ignores its time limit. Its other runs may finish."""
+        """Send no more jobs to an executor in which a run or its work does not end. Its other runs may finish."""
         if number in executor.time_limits.deadlines:
             executor.time_limits.mark_overdue(number)
             executor.lifecycle.retire()

@@ -1,10 +1,11 @@
-"""Kills executors that ignore a time limit or a cancellation."""
+"""Kills executors that ignore a time limit or a cancellation, or in which a run's leftovers do not end."""
 
 from __future__ import annotations
 
 import logging
 import time
 
+from dibs.outcome import Outcome
 from dibs.worker.frames import TimerStarted
 from dibs.worker.options import INTERRUPT_TIMEOUT
 from dibs.worker.supervisor.crashes import judge_cancel, judge_overtime
@@ -39,6 +40,12 @@ class Watchdog:
         if began.number in executor.running:
             executor.time_limits.start(began, time.monotonic() + began.timeout + INTERRUPT_TIMEOUT + _SILENCE)
 
+    @classmethod
+    def linger(cls, executor: ExecutorHandle, number: int, outcome: Outcome) -> None:
+        """Record that a run waits for its leftovers. They get as long as a run whose time limit has just passed."""
+        executor.mark_lingering(number, outcome)
+        cls.begin(executor, TimerStarted(number, 0.0, None, "failed"))  # the run's own outcome counts
+
     @staticmethod
     def kill_if_overdue(executor: ExecutorHandle, now: float) -> bool:
         """Kill an executor if necessary, and return whether it was killed.
@@ -65,7 +72,9 @@ class Watchdog:
             for number in guilty | limits.overdue
         }
         verdicts |= {number: judge_cancel(executor, number, executor.running[number]) for number in cancels.deadlines}
-        what = "a cancellation" if is_ignored else "a time limit"
-        log.warning("executor killed: it ignores %s pid=%d", what, executor.process.pid)
+        cause = "it ignores a cancellation" if is_ignored else "it ignores a time limit"
+        if verdicts.keys() <= executor.lingering.keys():
+            cause = "a job's work does not end; start shared helpers in on_start"
+        log.warning("executor killed: %s pid=%d", cause, executor.process.pid)
         executor.kill_with(verdicts)
         return True

@@ -27,6 +27,7 @@ from dibs.worker.executor.executor import Executor, end_with
 from dibs.worker.executor.greenlets import SimpleQueue, find_gevent, start_new_thread
 from dibs.worker.executor.pools.main_thread import LoopWork, MainThread
 from dibs.worker.executor.runs.interrupters import MainThreadInterrupter, ThreadInterrupter, cancel
+from dibs.worker.executor.runs.leftovers import must_wait
 from dibs.worker.executor.runs.run_wrapper import ExecutorWatch, Interrupter
 from dibs.worker.executor.runs.start_marks import StartWait
 from dibs.worker.executor.stacks import awaits
@@ -126,7 +127,7 @@ class _Loop:
     async def serve(self) -> None:
         self._work = LoopWork()
         await self._executor.start(after_hooks=self._work.note_signals)
-        self._loop = asyncio.get_running_loop()
+        self._loop = self._executor.leftovers.loop = asyncio.get_running_loop()
         self._serving = asyncio.current_task()
         self._context = copy_context()
         save: Callable[[], None] = self._executor.isolation.save
@@ -334,9 +335,10 @@ class _Loop:
             outcome = await call.arun(watch)
             if task is not None and task.cancelling():
                 await _absorb_cancellation()
-            if watch.is_overdue or watch.is_cancelled:
+            has_failed = type(outcome) is not Done and must_wait(call.message, outcome)
+            if has_failed or watch.is_overdue or watch.is_cancelled:
                 for delay in self._executor.leftovers.delays(watch, call.message.task or "none", number, outcome):
-                    with suppress(asyncio.CancelledError):  # a time limit may follow a cancellation, or the reverse
+                    with suppress(asyncio.CancelledError):  # by a time limit or a cancellation
                         await asyncio.sleep(delay)
             return outcome
         finally:

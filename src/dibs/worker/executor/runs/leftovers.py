@@ -1,44 +1,79 @@
-"""The threads, pool calls and processes that a run has started and that outlast its time limit or cancellation.
+"""The threads, pool calls, processes and asyncio tasks that outlast a run which has failed or was interrupted.
 
 Such a run is not reported as finished before they have ended, so its job keeps its slot and its keys. Nothing is
-killed here, because other jobs may share a pool or a helper process. The watchdog kills the whole executor.
+killed or cancelled here, because other jobs may share a pool or a helper. The watchdog kills the whole executor.
 
-Wrappers of the standard library record each start, so a job that starts nothing costs nothing. Daemon threads and
-asyncio tasks are not tracked: libraries start them on first use, for all later jobs.
+Wrappers of the standard library record each start, so a job that starts nothing costs nothing. A task's context tells
+its run. Daemon threads are not tracked: libraries start them on first use, for all later jobs.
 """
 
 from __future__ import annotations
 
 import functools
+import math
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, ref
 
-from dibs.current import watch_here
-from dibs.outcome import Outcome
+from dibs.current import RUNNING, watch_here, watch_of
+from dibs.model.headers import FLOW
+from dibs.model.keys import KEYS
+from dibs.model.message import Message
+from dibs.outcome import Dead, Outcome, Released, RetryIn
 from dibs.system.processes import GroupProcess, find_group, is_listed, ticks_since_boot
 from dibs.system.state import SPAWNERS, rebind_spawners, spawned_pid
 from dibs.system.thread_stacks import calls, innermost_frames
 from dibs.text.logformat import one_line
 from dibs.worker.executor.ipc import SupervisorLink
-from dibs.worker.executor.runs.isolation import Traced
-from dibs.worker.frames import Lingering
+from dibs.worker.executor.runs.isolation import Traced, loop_slot
+from dibs.worker.frames import Lingering, Overdue
+from dibs.worker.options import INTERRUPT_TIMEOUT
 
 if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
     from concurrent.futures import Future
 
-_LEFT = "a timed-out or cancelled job left work running, and keeps its slot and keys until that ends task=%s work=%s"
-#: Seconds between two checks whether a run's leftovers have ended.
-_INTERVAL = 0.1
+_LEFT = (
+    "a job left work running, and keeps its slot and keys until that ends; stop the work in a finally block, "
+    "and start shared helpers in on_start task=%s work=%s"
+)
+#: The first and the longest pause between two checks whether a run's leftovers have ended, in seconds.
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.002, 0.1
+#: The functions that libraries run for as long as a client is open, as a task or on a thread that is not a daemon.
+#: Only their names tell them from a request that a job has left behind.
+_PERMANENT = {
+    "AsyncConnectionPool.worker",  # psycopg_pool
+    "AsyncScheduler.run",
+    "Pool._maintain_min_size",  # asyncpg
+    "_connection_worker_thread",  # aiosqlite
+    "AsyncPeriodicExecutor._run",  # pymongo
+    "Connection.keepalive",  # websockets
+    "Connection.__reader",  # aio-pika
+    "Connection.__writer",
+    "Connection.__heartbeat",
+    "Channel._reader",
+    "RobustConnection.__connection_factory",
+}
 #: Ended processes are not removed until more than this many are recorded.
 _FEW = 256
 #: Set while a pool accepts a call. A thread or process that starts then belongs to the pool, not to the run.
 _IS_SUBMITTING = ContextVar("dibs-submitting", default=False)
+
+
+def must_wait(message: Message, outcome: Outcome) -> bool:
+    """Tell whether a run has failed, and its work could meet the job's next run or the next holder of a key.
+
+    A job of a flow may work under its parent's keys.
+    """
+    if isinstance(outcome, Dead):
+        return KEYS in message.headers or FLOW in message.headers
+    return isinstance(outcome, RetryIn | Released)
 
 
 class _Started:
@@ -57,12 +92,20 @@ class Leftovers:
     def __init__(self, link: SupervisorLink) -> None:
         self._link = link
         self._runs: WeakKeyDictionary[object, _Started] = WeakKeyDictionary()
+        #: The executor's event loop, if it has one.
+        self.loop: AbstractEventLoop | None = None
+        #: When its tasks were last listed, and the runs that had any. Thousands of runs may fail at once.
+        self._listed: tuple[float, set[int]] = -math.inf, set()
+        #: The run for which a thread works without having its context.
+        self._owners: WeakKeyDictionary[threading.Thread, object] = WeakKeyDictionary()
         #: The executor's child processes by pid, each with the run that started it, if one did.
         self._starters: dict[int, _Started | None] = {}
         self._most_starters = _FEW
         #: The classes to track once the app has imported them, by module and name.
-        self._untraced = {
-            ("concurrent.futures.thread", "ThreadPoolExecutor"): self._trace_pool,
+        self._untraced: dict[tuple[str, str], Callable[[Any], None]] = {
+            ("concurrent.futures.thread", "ThreadPoolExecutor"): functools.partial(
+                self._trace_pool, has_threads=True
+            ),
             ("concurrent.futures.process", "ProcessPoolExecutor"): self._trace_pool,
             ("multiprocessing.process", "BaseProcess"): self._trace_process,
         }
@@ -82,19 +125,32 @@ class Leftovers:
                 trace(found)
 
     def delays(self, watch: object, task: str, number: int, outcome: Outcome) -> Iterator[float]:
-        """Yield the seconds to sleep until an interrupted run has no leftovers."""
-        if self._find(watch) is None:
-            return
-        yield _INTERVAL  # a process that the task has just killed needs a moment
-        if (work := self._find(watch)) is None:
-            return
-        self._link.send(Lingering(number, outcome))
-        self._link.warn(_LEFT, task, work)
-        while self._find(watch) is not None:
-            yield _INTERVAL
+        """Yield the seconds to sleep until a run has no leftovers. Report it as overdue if that takes too long."""
+        began = checked = time.monotonic()
+        if self.loop is not None:
+            yield 0.0  # runs that fail together share one list of the tasks
+        pause, is_warned, is_overdue = _FIRST_PAUSE, False, False
+        while (work := self._find(watch, since=checked)) is not None:
+            checked = time.monotonic()
+            if pause == _FIRST_PAUSE:
+                self._link.send(Lingering(number, outcome))
+            elif pause == _LONGEST_PAUSE and not is_warned:  # work that the task has just stopped needs a moment
+                is_warned = True
+                self._link.warn(_LEFT, task, work)
+            if checked >= began + INTERRUPT_TIMEOUT and not is_overdue:
+                is_overdue = True
+                self._link.send(Overdue(number))
+            yield pause
+            pause = min(2 * pause, _LONGEST_PAUSE)
 
-    def _find(self, watch: object) -> str | None:
-        """Describe one leftover of a run, or return None."""
+    def _find(self, watch: object, *, since: float) -> str | None:
+        """Describe one leftover of a run, or return None. A list of tasks that is newer than `since` will do."""
+        if self._listed[0] <= since:
+            self._listed = time.monotonic(), _find_runs(self.loop)
+        # The tasks of a sync function's own loop would continue during the next job.
+        own_loop = getattr(loop_slot(), "_loop", None)
+        if id(watch) in self._listed[1] or (own_loop is not self.loop and id(watch) in _find_runs(own_loop)):
+            return "asyncio task"
         if _is_in_anyio_thread(watch):
             return "call in a thread of AnyIO"
         if (started := self._runs.get(watch)) is None:
@@ -113,17 +169,35 @@ class Leftovers:
 
     def _may_own(self, started: _Started, pid: int, group: dict[int, GroupProcess]) -> bool:
         """Return whether a process may belong to this run. An orphan may belong to any run."""
+        if pid in _find_helpers():
+            return False
         while pid in group and pid not in self._starters:
             pid = group[pid].parent
         return self._starters.get(pid, started) is started
 
-    def _here(self) -> _Started | None:
-        watch = watch_here()
-        return None if watch is None or _IS_SUBMITTING.get() else self._runs.setdefault(watch, _Started())
+    def _owner(self) -> object | None:
+        """Return the watch of the run that the caller works for."""
+        if _IS_SUBMITTING.get():
+            return None
+        return watch_here() or (self._owners.get(threading.current_thread()) if self._owners else None)
+
+    def _started_by(self, watch: object) -> _Started:
+        return self._runs.setdefault(watch, _Started())
+
+    def _call_for(self, watch: object, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Make a run's call on a thread of a pool. What the call starts belongs to that run."""
+        __tracebackhide__ = True
+        thread = threading.current_thread()
+        self._owners[thread] = watch
+        try:
+            return function(*args, **kwargs)
+        finally:
+            self._owners.pop(thread, None)
 
     def _spawn(self, start: Callable[[], Any], returns_pid: bool) -> Any:
         self.trace_imported()
-        started = self._here()
+        watch = self._owner()
+        started = None if watch is None else self._started_by(watch)
         if started is not None and started.first_process is None:
             started.first_process = ticks_since_boot()
         result = start()
@@ -142,23 +216,27 @@ class Leftovers:
         @functools.wraps(original)
         def start(thread: threading.Thread) -> None:
             self.trace_imported()
-            is_shared = thread.daemon or thread.name.startswith("dibs-")
-            if not is_shared and (started := self._here()) is not None:
+            is_shared = thread.daemon or thread.name.startswith("dibs-") or _is_permanent(vars(thread).get("_target"))
+            if not is_shared and (watch := self._owner()) is not None:
+                self._owners[thread], started = watch, self._started_by(watch)
                 started.threads.add(ref(thread, started.threads.discard))
             original(thread)
 
         setattr(threading.Thread, "start", start)  # noqa: B010 -- type checkers refuse the assignment
 
-    def _trace_pool(self, pool: Any) -> None:
+    def _trace_pool(self, pool: Any, *, has_threads: bool = False) -> None:
         original = pool.submit
 
         @functools.wraps(original)
-        def submit(*args: Any, **kwargs: Any) -> Any:
-            if (started := self._here()) is None:
-                return original(*args, **kwargs)
+        def submit(instance: object, /, *args: Any, **kwargs: Any) -> Any:
+            if (watch := self._owner()) is None:
+                return original(instance, *args, **kwargs)
+            if has_threads and type(instance) is pool:  # a subclass may pickle the call, for another interpreter
+                args = self._call_for, watch, *args
+            started = self._started_by(watch)
             token = _IS_SUBMITTING.set(True)
             try:
-                call = original(*args, **kwargs)
+                call = original(instance, *args, **kwargs)
             finally:
                 _IS_SUBMITTING.reset(token)
             started.calls.add(call)
@@ -191,6 +269,25 @@ class _Spawning(Traced):
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         return self._spawn(functools.partial(super().__call__, *args, **kwargs), self._name != "system")
+
+
+def _find_runs(loop: AbstractEventLoop | None) -> set[int]:
+    """Return the `id` of each watch whose run has an unfinished task on this loop. A run's own task has no job."""
+    if loop is None or loop.is_closed():
+        return set()
+    jobs = ((task, task.get_context().get(RUNNING)) for task in sys.modules["asyncio"].all_tasks(loop))
+    return {id(watch_of(job)) for task, job in jobs if job is not None and not _is_permanent(task.get_coro())}
+
+
+def _is_permanent(function: object) -> bool:
+    return getattr(function, "__qualname__", None) in _PERMANENT
+
+
+def _find_helpers() -> tuple[int | None, int | None]:
+    """Return the pids of the two processes that `multiprocessing` starts on first use, for all later jobs."""
+    tracker = getattr(sys.modules.get("multiprocessing.resource_tracker"), "_resource_tracker", None)
+    server = getattr(sys.modules.get("multiprocessing.forkserver"), "_forkserver", None)
+    return getattr(tracker, "_pid", None), getattr(server, "_forkserver_pid", None)
 
 
 def _is_in_anyio_thread(watch: object) -> bool:

@@ -162,7 +162,7 @@ class ExecutorHandle:
         return set(list(self.running)[self.slots :])
 
     def mark_lingering(self, number: int, outcome: Outcome) -> None:
-        """Record the outcome of a run whose threads or processes are still running."""
+        """Record the outcome of a run whose leftovers are still running."""
         self.lingering[number] = outcome
 
     def keep_checkpoint(self, number: int, header: str) -> Delivery:
