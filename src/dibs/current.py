@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable, Generator, Mapping, Sequence, Sized
+import time
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence, Sized
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
@@ -112,6 +113,14 @@ class Watch(Protocol):
 
         None means that this watch did not cancel it. If other code cancelled its asyncio task, the error propagates.
         """
+        ...
+
+    def await_stop(self) -> Iterator[float]:
+        """Yield the seconds to sleep after a failure until `is_hit_by_stop` is certain. Usually there are none."""
+        ...
+
+    def is_hit_by_stop(self) -> bool:
+        """Whether the worker is stopping with a signal to all its processes, which also ends those of a job."""
         ...
 
     def is_lost(self) -> bool:
@@ -274,7 +283,11 @@ class CurrentJob(msgspec.Struct, frozen=True):
         if self._watch.is_cancelled:
             return False
         is_continued = self._watch.is_interrupted_at_save or find_snooze(error) is not None
-        return is_continued or isinstance(self._policy.judge(error, self.attempt), Retry)
+        if is_continued or isinstance(self._policy.judge(error, self.attempt), Retry):
+            return True
+        for delay in self._watch.await_stop():
+            time.sleep(delay)
+        return self._policy.on_crash != "bury" and self._watch.is_hit_by_stop()
 
     def progress(self, done: float, total: float | None = None, note: str = "") -> None:
         """Report the job's progress to the ledger, from any thread of the task.

@@ -6,8 +6,10 @@ import inspect
 import logging
 import os
 import sys
+import time
 from _thread import allocate_lock  # bound before gevent can patch it
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -65,6 +67,7 @@ _UNEVALUATED = "task returned work that was never evaluated; finish it inside th
 _NOT_KEPT = "result is not kept: %s job=%s task=%s"
 _CHANGED = "result will arrive changed: %s job=%s task=%s"
 _GAVE_UP = "the outcome of a run is dropped, because it has read %s as True job=%s task=%s"
+_STOPPED = "a job failed while a stop signalled all processes, and uses no attempt error=%s job=%s task=%s"
 _UNUSED = (
     "a job is done with saved steps that its last run did not use, so an argument or a decision has changed "
     "between its runs; get times, random values and the winner of a race from a step steps=%s job=%s task=%s"
@@ -119,9 +122,15 @@ class Unwatched:
         del error
         return None
 
+    def await_stop(self) -> Iterator[float]:
+        """Yield nothing."""
+        return iter(())
+
     def is_lost(self) -> bool:
         """Return False."""
         return False
+
+    is_hit_by_stop = is_lost
 
     def save(self, header: Callable[[], str] | None) -> bool:
         """Return False. The checkpoints are stored with the outcome."""
@@ -321,14 +330,21 @@ class Call(msgspec.Struct, frozen=True):
         return self._warn(_UNUSED, unused, run) if (unused := watch.steps.describe_unused()) else run
 
     def _failed(self, watch: Watch, error: BaseException, started: int) -> Outcome:
-        """Do as `_raised` after the steps that are under way."""
+        """Do as `_raised` after the steps that are under way, and after a stop that may have caused the error."""
         if watch.steps is not None:
             watch.steps.wait(started)
+        for delay in watch.await_stop():
+            time.sleep(delay)
         return self._raised(watch, error, started)
 
     async def _afailed(self, watch: Watch, error: BaseException, started: int) -> Outcome:
+        import asyncio  # noqa: PLC0415 -- already loaded by the running loop
+
         if watch.steps is not None:
             await watch.steps.await_end(started)
+        for delay in watch.await_stop():
+            with suppress(asyncio.CancelledError):  # by a time limit or a cancellation
+                await asyncio.sleep(delay)
         return self._raised(watch, error, started)
 
     def finish(self, result: Any) -> Any:
@@ -430,6 +446,9 @@ class Call(msgspec.Struct, frozen=True):
             return self._give_back(watch, run)
         elif is_success(error):
             outcome = self._done(watch, None, run)
+        elif watch.is_hit_by_stop() and self.policy.on_crash != "bury" and find_snooze(error) is None:
+            self._warn(_STOPPED, type(error).__name__, run)
+            return self._requeue(watch)
         else:
             watch.explain(error)
             message = self.message if self.saver is None else self.saver.message
@@ -452,6 +471,9 @@ class Call(msgspec.Struct, frozen=True):
             if watch.steps is not None and watch.is_interrupted_at_save:
                 cause = "A step did not start, because the worker had lost touch with the broker."
             return bury_lost_run(cause, run)
+        return self._requeue(watch)
+
+    def _requeue(self, watch: Watch) -> Outcome:
         if watch.journal is not None and watch.steps is not None and watch.steps.must_requeue:
             return RetryIn(0.0, watch.journal.mark(self.message))
         return Released()

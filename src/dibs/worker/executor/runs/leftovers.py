@@ -32,6 +32,7 @@ from dibs.system.thread_stacks import calls, innermost_frames
 from dibs.text.logformat import one_line
 from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.isolation import Traced, loop_slot
+from dibs.worker.executor.runs.run_wrapper import ExecutorWatch
 from dibs.worker.frames import Lingering, Overdue
 from dibs.worker.options import INTERRUPT_TIMEOUT
 
@@ -200,6 +201,8 @@ class Leftovers:
         started = None if watch is None else self._started_by(watch)
         if started is not None and started.first_process is None:
             started.first_process = ticks_since_boot()
+        if isinstance(watch, ExecutorWatch):
+            watch.has_started_process = True
         result = start()
         if returns_pid and result:
             self._starters[spawned_pid(result)] = started

@@ -12,6 +12,7 @@ requested. A run is interrupted at most once.
 from __future__ import annotations
 
 import logging
+import math
 import time
 from _thread import allocate_lock, get_ident, start_new_thread  # bound before gevent can patch it
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
@@ -34,6 +35,7 @@ from dibs.worker.executor.runs.alarms import Alarm, Alarms
 from dibs.worker.executor.runs.checkpoints import SaveSender, SaveWait
 from dibs.worker.executor.runs.explanations import explain_busy_loop, explain_debugger, explain_thread
 from dibs.worker.executor.runs.progress import Notes, ProgressSender
+from dibs.worker.executor.stop_signals import last_stop_signal
 from dibs.worker.frames import Frame, Overdue, ProgressFrame, RecycleRequest
 from dibs.worker.options import INTERRUPT_TIMEOUT
 
@@ -49,6 +51,9 @@ _LONGEST_MASK = 0.4 * INTERRUPT_TIMEOUT
 _BLOCKED_AFTER = 0.25
 #: Seconds between two checks for a cancel, if its signal may not be handled.
 _POLL_INTERVAL = 0.5
+#: Seconds by which a stop's signal may be noticed later than the death of a run's process, and by which the
+#: supervisor's frame may follow that signal. Without the frame, the signal was not part of a stop.
+_SIGNAL_LAG, _FRAME_LAG = 0.1, 3.0
 #: The warning for a run that may never end.
 _AWAITS = "a job waits for another without a timeout, which can deadlock the worker task=%s queue=%s awaited=%s"
 
@@ -66,6 +71,8 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
     #: Whether the run was interrupted because its job was cancelled.
     is_cancelled: bool = False
     may_have_given_up: bool = False
+    #: Set by `Leftovers`.
+    has_started_process: bool = False
     # Only a run with checkpoints sets these.
     _saves: SaveSender | None = None
     _save_wait: SaveWait | None = None
@@ -131,6 +138,21 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
     def why_cancelled(self, error: BaseException) -> BaseException | None:
         """Return the error that decides the outcome of a run that ended with `CancelledError`: by default, itself."""
         return error
+
+    def await_stop(self) -> Iterator[float]:
+        """Yield the seconds to sleep until `is_hit_by_stop` is certain."""
+        deadline = time.monotonic() + _SIGNAL_LAG if self.has_started_process else -math.inf
+        while not self.is_hit_by_stop():
+            if time.monotonic() >= max(deadline, (last_stop_signal() or -math.inf) + _FRAME_LAG):
+                return
+            yield 0.01
+
+    def is_hit_by_stop(self) -> bool:
+        """Return whether the worker is stopping, and this process may have got the signal too."""
+        if last_stop_signal() == -math.inf:
+            return False
+        self._read_frames()
+        return self._link.must_interrupt
 
     def is_lost(self) -> bool:
         """Return whether the broker has taken the job back."""
