@@ -177,6 +177,8 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
             UnknownJob, BrokerError: see `status`.
         """
         timeout = _check_timeout(timeout)
+        if (framework := state_of(self._source).framework) is not None:
+            framework.transactions.check_wait(self.id)
         if timeout == 0:
             return within(0, lambda: self._result_of(self._read_ending()))
         with self._timing(timeout):
@@ -223,6 +225,8 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
     async def aresult(self, timeout: float | None = None) -> R_co:
         """Wait as `result` does, without blocking the event loop or a thread."""
         timeout, in_timed_thread = _check_timeout(timeout), state_of(self._source).in_timed_thread
+        if (framework := state_of(self._source).framework) is not None:
+            await framework.transactions.acheck_wait(self.id)
         with self._timing(timeout):
             ending = await (in_timed_thread(0, self._read_ending) if timeout == 0 else self._await_end(timeout))
             if not self.task and ending is not None and ending.result is not None:

@@ -48,7 +48,7 @@ def python(*arguments, typed=""):
         ("app.control.flows(state='stalled')", TypeError, "Use status=."),
         ("app.control.aflows(state='stalled').send(None)", TypeError, "Use status=."),
         ("app.control.purge('default', status='delayed')", TypeError, "Use state=."),
-        ("add.delay_on_commit(1, 2)", AttributeError, "'on_commit'"),
+        ("add.delay_on_commit(1, 2)", AttributeError, "waits for the commit"),
         ("app.task(base=object)", TypeError, "@app.around"),
         ("app.Task", AttributeError, "@app.around"),
         ("app.control.revoke('a')", AttributeError, "app.control.cancel(id)"),

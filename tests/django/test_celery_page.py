@@ -70,7 +70,7 @@ DIRECT_CALLS = """
 
     class DirectCallTests(TestCase):
         def setUp(self):
-            self.sandbox = self.enterContext(Sandbox(failures="ignore", in_test_transaction=True))
+            self.sandbox = self.enterContext(Sandbox(failures="ignore"))
             self.bank = self.enterContext(patch("shop.bank.charge", side_effect=ConnectionError("closed")))
 
         def runs_of(self, job):

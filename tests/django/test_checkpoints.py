@@ -92,8 +92,9 @@ class Committing(Cases, TransactionTestCase):
         self.check_resumes(save, "on_commit")
 
     def test_a_drain_inside_a_block(self):
+        job = save.enqueue("after")
         with transaction.atomic():
-            self.check_resumes(save, "after")
+            self.assertEqual((len(self.sandbox.drain()), job.status()), (4, "done"))
 """
 
 

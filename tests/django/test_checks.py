@@ -13,29 +13,6 @@ SCHEDULED = """
 """
 
 
-def test_a_database_that_no_backend_follows_gets_a_warning(project):
-    project.configure("""
-        DATABASES |= {"orders": database, "audit": database, "replica": database | {"TEST": {"MIRROR": "default"}}}
-        TASKS["audit"] = backend | {"OPTIONS": {"on_commit": "audit"}}
-        TASKS["plain"] = dict(backend)
-        backend["OPTIONS"] = {"on_commit": True}
-    """)
-
-    found = re.findall(r"\(dibs.W005\) TASKS\['(\w+)'\].* transaction of (.*?),", project.manage("check"))
-
-    assert sorted(found) == [("audit", "'orders'"), ("default", "'orders'")]
-
-
-def test_a_followed_database_without_autocommit_gets_a_warning(project):
-    project.configure("""
-        DATABASES["manual"] = database | {"AUTOCOMMIT": False}
-        TASKS["manual"] = backend | {"OPTIONS": {"on_commit": "manual"}}
-        backend["OPTIONS"] = {"on_commit": True}
-    """)
-
-    assert re.findall(r"\(dibs.W009\) TASKS\['(\w+)'\]", project.manage("check")) == ["manual"]
-
-
 @pytest.mark.parametrize(("zone", "lines"), [("Europe/London", ["4", "5"]), ("Etc/UTC", [])])
 def test_a_cron_without_a_zone_gets_a_warning_under_another_time_zone(project, zone, lines):
     project.configure(f"TIME_ZONE = {zone!r}")
@@ -75,39 +52,3 @@ def test_an_annotation_without_a_json_form_gets_a_warning(project):
     checked = project.manage("check")
 
     assert re.findall(r"\(dibs.W012\) .* '(\w+)' of task (\S+)", checked) == [("feed_key", "shop.tasks.refill")]
-
-
-def test_a_backend_whose_jobs_can_start_before_a_request_commits_is_reported(project):
-    project.configure("""
-        database["ATOMIC_REQUESTS"] = True
-        DATABASES |= {"last": dict(database), "replica": database | {"TEST": {"MIRROR": "default"}}}
-        for alias, options in {
-            "first": {"on_commit": True},
-            "waits": {"on_commit": "last"},
-            "joins": {"database": "last"},
-            "early": {"database": "default"},
-            "memory": {"url": "memory://"},
-        }.items():
-            TASKS[alias] = backend | {"OPTIONS": options}
-    """)
-
-    checked = project.manage("check")
-
-    assert sorted(re.findall(r"\(dibs.I001\) .*TASKS\['(\w+)'\]", checked)) == ["default", "early", "first"]
-    assert "List 'default' last in DATABASES" in checked
-    assert "Set 'on_commit': 'last' in TASKS['first']['OPTIONS']." in checked
-
-
-@pytest.mark.parametrize(
-    ("settings", "is_reported"),
-    [
-        ("del TASKS", True),
-        ("backend['OPTIONS'] = {'on_commit': True}", False),
-        ("SILENCED_SYSTEM_CHECKS = ['dibs.I001']", False),
-        ("TASKS = {'mail': backend | {'OPTIONS': {'on_commit': True}}}; INSTALLED_APPS = ['dibs.django']", False),
-    ],
-)
-def test_atomic_requests_concern_only_a_backend_that_is_used(project, settings, is_reported):
-    project.configure(f"database['ATOMIC_REQUESTS'] = True\n{settings}")
-
-    assert ("dibs.I001" in project.manage("check", "--fail-level", "WARNING")) == is_reported

@@ -32,6 +32,7 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     others.add("dibs.worker.django_advice")  # where a line of manage.py belongs
     others |= {"dibs.execution.error_text", "dibs.model.tracebacks"}  # the cause of a `Retry`
     others |= {"dibs.app", "dibs.client.state"}  # the transactions, the login and `before_save`
+    others |= {"dibs.client.django_blocks", "dibs.client.enqueuer", "dibs.model.message"}  # a write that waits
     others.add("dibs.functions.annotations")  # finds a `Secret`, which Django's `@task` cannot take
     others.add("dibs.task")  # the alias `AnyTask`
     others.add("dibs.model.passwords")  # keeps them out of errors

@@ -1,4 +1,4 @@
-"""A sandbox inside the transaction of Django's `TestCase`, which is never committed."""
+"""Jobs inside the transaction of Django's `TestCase`, which is never committed."""
 
 import pytest
 
@@ -8,7 +8,6 @@ from contextlib import suppress
 from asgiref.sync import async_to_sync
 from django.test import TestCase
 
-from dibs import UnknownJob
 from dibs.testing import Sandbox
 from shop.tasks import *
 
@@ -19,7 +18,7 @@ def relay(number):
 
 class Tests(TestCase):
     def setUp(self):
-        self.sandbox = self.enterContext(Sandbox(in_test_transaction=True, failures="raise"))
+        self.sandbox = self.enterContext(Sandbox(failures="raise"))
 
     def numbers(self):
         return [job.arguments["number"] for job in self.sandbox.enqueued(double)]
@@ -72,24 +71,24 @@ class Tests(TestCase):
             assert self.numbers() == [1]
         assert (self.numbers(), len(callbacks)) == ([1, 2], 1)
 
-    def test_without_the_option_the_sandbox_names_it(self):
-        self.sandbox.in_test_transaction = False
-        with self.assertNoLogs("dibs"):
-            with self.captureOnCommitCallbacks(execute=True):
-                double.enqueue(1)
-            self.sandbox.drain()
-        with transaction.atomic():
-            job = double.enqueue(2)
-        with self.assertLogs("dibs") as logs, self.assertRaisesRegex(AssertionError, "in_test_transaction"):
-            self.sandbox.assert_enqueued(double, 2)
-        assert "in_test_transaction" in logs.output[0]
-        self.assertRaisesRegex(UnknownJob, "in_test_transaction", job.status)
+class WithoutSandbox(TestCase):
+    databases = "__all__"
+
+    def test_the_blocks_of_all_databases_count(self):
+        double.enqueue(1)
+        for must_fail in (True, False):
+            with transaction.atomic(using="other"):
+                with transaction.atomic(savepoint=False):
+                    relay.enqueue(2)
+                assert len(app.jobs().jobs) == 1
+                transaction.set_rollback(must_fail, using="other")
+        assert [done.result for done in app.drain()] == [b"2", b"null", b"4"]
 """
 
 
-@pytest.mark.parametrize("options", [{"on_commit": True}, {"database": "default"}])
+@pytest.mark.parametrize("options", [{}, {"on_commit": True}, {"database": "default"}])
 def test_the_blocks_of_the_application_decide(project, options):
-    project.configure(f"backend['OPTIONS'] = {options}")
+    project.configure(f"backend['OPTIONS'] = {options}\nDATABASES['other'] = database | {{'NAME': 'other.db'}}")
     project.append("shop/test_blocks.py", TESTS)
 
     assert "Ran 6 tests" in project.manage("test", "shop.test_blocks")

@@ -1,4 +1,4 @@
-"""Writes inside `atomic()`, with the options `on_commit` and `database`."""
+"""Writes inside `atomic()`, by default and with the options `on_commit` and `database`."""
 
 import ast
 import inspect
@@ -48,13 +48,13 @@ def write_everything(project, *, is_async):
 
 
 def test_every_write_follows_the_commit(project, world):
-    options = {"on_commit": True, "url": world.url, "namespace": getattr(world, "namespace", "")}
+    options = {"url": world.url, "namespace": getattr(world, "namespace", "")}
     project.configure(f"backend['OPTIONS'] = {options}")
 
     assert write_everything(project, is_async=False) == [ANSWERS, BEFORE, ANSWERS]
 
 
-@pytest.mark.parametrize(("settings", "is_async"), [(SHARED, False), (SHARED, True), (ON_COMMIT, True)])
+@pytest.mark.parametrize(("settings", "is_async"), [(SHARED, False), (SHARED, True), (ON_COMMIT, True), ("", True)])
 def test_so_do_the_async_forms_and_the_writes_to_a_shared_file(project, settings, is_async):
     project.configure(settings)
 
@@ -173,7 +173,8 @@ def test_an_outage_after_the_commit_is_waited_for_once_and_names_each_lost_write
         logging.getLogger("dibs.producer").addHandler(log := logging.handlers.BufferingHandler(100))
         double.enqueue(0)
         (other := sqlite3.connect(app.broker.location)).execute("BEGIN IMMEDIATE")
-        app.on_enqueue((attempts := []).append)
+        attempts, send = [], app.broker.send
+        app.broker.send = lambda messages: attempts.append(messages) or send(messages)
         try:
             with transaction.atomic():
                 double.using(id="first").enqueue(1)
@@ -184,28 +185,6 @@ def test_an_outage_after_the_commit_is_waited_for_once_and_names_each_lost_write
     """)
 
     assert found == "1 ['first', 'second', 'pause default', 'audit pause']"
-
-
-def test_the_transaction_of_a_test_case_delays_only_enqueues(project):
-    project.configure(ON_COMMIT)
-    project.append(
-        "shop/test_writes.py",
-        """
-        from django.test import TestCase
-        from shop.tasks import app, double, transaction
-
-        class Tests(TestCase):
-            def test_cancel(self):
-                with self.captureOnCommitCallbacks(execute=True):
-                    first, second = double.enqueue(1), double.enqueue(2)
-                assert first.cancel() == "cancelled"
-                with self.captureOnCommitCallbacks(execute=True), transaction.atomic():
-                    assert (second.cancel(), second.status()) == ("requested", "ready")
-                assert second.status() == "cancelled"
-        """,
-    )
-
-    assert "Ran 1 test" in project.manage("test", "shop.test_writes")
 
 
 @pytest.mark.parametrize("settings", [SHARED, ON_COMMIT])

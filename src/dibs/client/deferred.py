@@ -31,10 +31,12 @@ if TYPE_CHECKING:
 class FrameworkTransaction(Protocol):
     """The open transaction of one thread. A rollback, also to a savepoint, makes it forget its part."""
 
-    def defer(
-        self, write: Callable[[], object], name: str, *, ids: Collection[str] = (), changes: Sequence[Change] = ()
-    ) -> None:
-        """Call `write` after the commit. It enqueues the jobs `ids` or applies `changes`; `name` is for the log."""
+    def defer(self, write: Callable[[], object], name: str, *, changes: Sequence[Change] = ()) -> None:
+        """Call `write` after the commit. It may apply `changes`; `name` is for the log."""
+        ...
+
+    def send(self, send: Callable[[object | None], object], ids: Collection[str]) -> None:
+        """Call `send` to store these jobs: with None after the commit, or earlier with a connection to use."""
         ...
 
     def join(self, ids: Collection[str]) -> object | None:
@@ -61,6 +63,14 @@ class FrameworkTransactions(Protocol):
         """Return the calling thread's open transaction."""
         ...
 
+    def check_wait(self, job_id: str, /) -> None:
+        """Raise `UnknownJob` if the job cannot start before the caller's transaction has committed."""
+        ...
+
+    async def acheck_wait(self, job_id: str, /) -> None:
+        """Do as `check_wait` for the calling coroutine's transaction."""
+        ...
+
     def in_thread[T](self, call: Callable[[], T], /) -> Awaitable[T]:
         """Make a blocking call on the thread that has the calling coroutine's transaction."""
         ...
@@ -85,9 +95,15 @@ class DeferredBroker:
     def send(self, messages: Sequence[Message]) -> Merged:
         """Store messages in the transaction, or after its commit."""
         ids = [message.id for message in messages]
+
+        def send(connection: object | None) -> Merged:
+            return (
+                self._declared().send(messages) if connection is None else self._broker.send_in(connection, messages)
+            )
+
         if (connection := self._transaction.join(ids)) is not None:
-            return self._broker.send_in(connection, messages)
-        self._transaction.defer(lambda: self._declared().send(messages), f"send {' '.join(ids)}", ids=ids)
+            return send(connection)
+        self._transaction.send(send, ids)
         return None
 
     def cancel(self, ids: Collection[str]) -> dict[str, CancelAnswer]:

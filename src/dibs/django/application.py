@@ -4,22 +4,23 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from contextvars import copy_context
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
-from msgspec.structs import force_setattr, replace
+from msgspec.structs import asdict, force_setattr, replace
 
 from dibs import BrokerError, Dibs, Job, Prepared
 from dibs.app import hooks_of, set_framework
 from dibs.brokers.url import scheme_of
 from dibs.client.connection import refusing_on_error
+from dibs.client.enqueuer import Enqueuer
 from dibs.client.state import Framework, state_of
 from dibs.django.config import (
     MEMORY,
@@ -35,12 +36,16 @@ from dibs.django.connections import ConnectionScope, close_before_drop, refuse_s
 from dibs.django.databases import login_of, url_of
 from dibs.django.discovery import import_by_name, repeat_failure
 from dibs.django.options import options_of
-from dibs.django.transactions import AtomicBlocks
+from dibs.django.transactions import AtomicBlocks, Transaction
 from dibs.job import check_calls
+from dibs.model.message import Message
 from dibs.model.names import family_of
 from dibs.model.passwords import sealed
 from dibs.model.url import Address
 from dibs.task import AnyTask
+
+if TYPE_CHECKING:
+    from dibs.flows.graph import CallGraph
 
 log = logging.getLogger("dibs.producer")
 
@@ -54,7 +59,7 @@ class DjangoApp(Dibs):
         self.awaits_settings = are_settings_loading()
         #: The part of the settings that the app got if `settings.py` needed more than hooks.
         self.early_config: Config | None = None
-        self.transactions = AtomicBlocks(lambda: self.config.database, self._is_shared, self._follow_commit)
+        self.transactions = AtomicBlocks(lambda: self.config, self._is_shared)
         set_framework(self, Framework(self.transactions, self._locate, _is_intended))
         #: The commit callback of each Django task that was enqueued in an open transaction. A rollback discards it.
         self.uncommitted: WeakValueDictionary[str, Any] = WeakValueDictionary()
@@ -121,7 +126,7 @@ class DjangoApp(Dibs):
         return self.tasks.get(name)
 
     def task(self, function: Any = None, **options: Any) -> Any:
-        """Register a task whose `enqueue` follows the transaction options."""
+        """Register a task whose `enqueue` follows Django's transactions."""
         if function is None:
             return functools.partial(self.task, **options)
         self.load_settings()
@@ -163,25 +168,56 @@ class DjangoApp(Dibs):
     def enqueue_many(self, prepared: Iterable[Prepared[Any]]) -> list[Job[Any]]:
         """Enqueue calls now, in Django's transaction, or after its commit."""
         self._prepare_broker()
-        if (transaction := self.transactions.open()) is None:
+        if (transaction := self.transactions.current()) is None:
             return super().enqueue_many(prepared)
         calls, has_flows = check_calls(prepared)
-        members = calls
+        graph = None
         if has_flows:
             from dibs.flows.graph import CallGraph  # noqa: PLC0415 -- only flows need it
 
-            members = CallGraph(calls).members  # which refuses a bad flow before the commit
-        ids = [call.message.id for call in members]
-        if (connection := transaction.join(ids)) is not None:
-            # A server may have no second connection to give. There, `migrate` and the workers record the claims.
-            if scheme_of(self.url).is_file and any("." in call.message.queue for call in members):
-                transaction.after_commit(self._claim_queues)
+            graph = CallGraph(calls)
+        members = calls if graph is None else graph.members
+        # A server may have no second connection to give. There, `migrate` and the workers record the claims.
+        if self._is_shared() and scheme_of(self.url).is_file and any("." in call.message.queue for call in members):
+            transaction.after_commit(self._claim_queues)
+        if (connection := transaction.join([call.id for call in members])) is not None:
             return self.enqueue_in(connection, calls)
-        jobs: list[Job[Any]] = [Job(c.message.id, self, c.message.task or "", c.message.queue) for c in calls]
-        context = copy_context()  # `on_enqueue` must see the tenant of the call, not that of the commit
-        transaction.defer_reported(
-            lambda: context.run(self._enqueue_committed, calls, jobs), lambda: self._report_lost(jobs), ids=ids
-        )
+        return self._enqueue_later(transaction, calls, graph)
+
+    def _enqueue_later(
+        self, transaction: Transaction, calls: list[Prepared[Any]], graph: CallGraph | None
+    ) -> list[Job[Any]]:
+        """Leave only the write to the commit. Hooks must see the tenant of the call, and a refusal must roll back."""
+        enqueuer, context = Enqueuer(self), copy_context()
+        messages: list[Message] = []
+
+        def hold(complete: Sequence[Message]) -> Sequence[Message]:
+            enqueuer.check(complete)
+            messages.extend(complete)
+            return complete
+
+        def send(connection: object | None) -> None:
+            if connection is None:
+                stored = enqueuer.send(messages)
+            else:
+                stored = enqueuer.send_with(
+                    functools.partial(state_of(self).connection.broker.send_in, connection), messages
+                )
+            actual = dict(zip(ids, Job.of(stored, self, is_ours=connection is None), strict=True))
+            for job in jobs:  # a unique call may have been merged into another job
+                for field, value in asdict(actual[job.id]).items():
+                    force_setattr(job, field, value)
+            if graph is not None:
+                graph.mark_stored()
+            for call in calls if graph is None else ():
+                force_setattr(call, "_stored_in", call.id)
+
+        if graph is None:
+            given = hold(enqueuer.with_headers([call.message for call in calls]))
+        else:
+            given = graph.send(enqueuer.with_headers, hold)
+        jobs, ids = Job.of(given, self, is_ours=False), [message.id for message in messages]
+        transaction.send(lambda connection: context.run(send, connection), ids, lambda: self._report_lost(jobs))
         return jobs
 
     async def aenqueue_many(self, prepared: Iterable[Prepared[Any]]) -> list[Job[Any]]:
@@ -194,11 +230,6 @@ class DjangoApp(Dibs):
         with suppress(BrokerError):  # the jobs are stored, and the next enqueue tries again
             _ = self.broker  # declares the queues that are new
 
-    def _enqueue_committed(self, calls: list[Prepared[Any]], jobs: list[Job[Any]]) -> None:
-        for job, actual in zip(jobs, super().enqueue_many(calls), strict=True):
-            for field in job.__struct_fields__:  # a unique call may have been merged into another job
-                force_setattr(job, field, getattr(actual, field))
-
     def _report_lost(self, jobs: list[Job[Any]]) -> None:
         for job in jobs:
             self.uncommitted.pop(job.id, None)
@@ -207,9 +238,6 @@ class DjangoApp(Dibs):
     def enqueue_in(self, connection: object, prepared: Iterable[Prepared[Any]]) -> list[Job[Any]]:
         self._prepare_broker()
         return super().enqueue_in(connection, prepared)
-
-    def _follow_commit(self, connection: object, callback: Any) -> None:
-        state_of(self).connection.follow_commit(connection, callback)
 
     def _is_shared(self) -> bool:
         return self.config.is_shared and scheme_of(self.url).is_database

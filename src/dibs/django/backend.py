@@ -73,7 +73,7 @@ class DibsBackend(BaseTaskBackend):
             raise InvalidTask(str(error)) from None
 
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Result:  # pyright: ignore[reportIncompatibleMethodOverride]
-        """Store a job and send `task_enqueued`. With a transaction option, the signal follows the commit."""
+        """Store a job and send `task_enqueued`. Inside `atomic()`, the signal follows the commit."""
         self.validate_task(task)
         delay = task.run_after if isinstance(task.run_after, dt.timedelta) else None
         if delay is not None:
@@ -85,7 +85,7 @@ class DibsBackend(BaseTaskBackend):
         (job,) = self._app.enqueue_many([prepared])
         enqueued_at = dt.datetime.fromtimestamp((prepared.message.enqueued or 0) / 1000, dt.UTC)
         result = new_result(task, job.id, enqueued_at, *((None, None) if has_placeholders else (args, kwargs)))
-        if (transaction := self._app.transactions.open()) is None:
+        if (transaction := self._app.transactions.current()) is None:
             task_enqueued.send(type(self), task_result=result)
         else:
             announce = self._app.uncommitted[job.id] = functools.partial(self._announce, job, result=result)

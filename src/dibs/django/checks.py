@@ -69,41 +69,6 @@ def check_project(**_: object) -> Iterator[checks.CheckMessage]:
                 hint="On this Django, dibs runs only @app.task. If that is intended, silence this check.",
                 id="dibs.W008",
             )
-    for alias in filter(_is_used, entries()):
-        yield from _check_atomic_requests(alias)
-
-
-def _is_used(alias: str) -> bool:
-    """Tell whether the settings give an alias to dibs, or it has tasks. The default alias exists without either."""
-    if entries()[alias] and is_dibs(alias):
-        return True
-    return any(not name.startswith("dibs.") for app in all_apps() if app.alias == alias for name in app.tasks)
-
-
-def _check_atomic_requests(alias: str) -> Iterator[checks.CheckMessage]:
-    """Report if a worker can start a view's job while a transaction of that view is still open.
-
-    Views that use `transaction.on_commit` are safe, so this must not fail `check --fail-level WARNING`.
-    """
-    config = read_config(alias)
-    databases: Any = settings.DATABASES
-    # Django nests a view's transactions so that they commit in the order of the setting.
-    atomic = [name for name in _written_databases() if databases[name].get("ATOMIC_REQUESTS")]
-    still_open = atomic[atomic.index(config.database) + 1 :] if config.database in atomic else atomic
-    if still_open and scheme_of(config.url).is_shared:
-        last = still_open[-1]
-        change = f"Set 'on_commit': {True if last == 'default' else last!r} in TASKS[{alias!r}]['OPTIONS']"
-        if config.is_shared:  # without the option `database`, the waiting jobs would be in another broker
-            change = f"List {config.database!r} last in DATABASES, with ATOMIC_REQUESTS, so that it commits last"
-        elif entries()[alias] and not is_dibs(alias):
-            change += ", and its BACKEND to 'dibs.django.DibsBackend'"
-        yield checks.Info(
-            f"DATABASES[{last!r}] has ATOMIC_REQUESTS, but TASKS[{alias!r}] does not wait for its commit. A job can "
-            "start before the view's rows exist, and survives a rollback.",
-            hint=f"{change}. If your views enqueue with "
-            "transaction.on_commit, or their jobs do not need these rows, silence this check.",
-            id="dibs.I001",
-        )
 
 
 def check_schedules(**_: object) -> Iterator[checks.CheckMessage]:
@@ -140,22 +105,6 @@ def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
         yield checks.Error(config.problem, id="dibs.E001")
     if not apps.is_installed("dibs.django") and not is_test_run():  # tests need no worker
         yield checks.Error(f"TASKS[{alias!r}] needs 'dibs.django' in INSTALLED_APPS.", id="dibs.E002")
-    if others := _unfollowed_databases(config):
-        yield checks.Warning(
-            f"TASKS[{alias!r}] follows only the transactions of DATABASES[{config.database!r}]. In a transaction of "
-            f"{' or '.join(map(repr, others))}, a job is stored at once, and survives a rollback.",
-            hint="There, enqueue with transaction.on_commit(..., using=...), or through a backend with that alias "
-            "as its 'on_commit'. Then silence this check.",
-            id="dibs.W005",
-        )
-    databases: Any = settings.DATABASES
-    if config.database is not None and not databases[config.database].get("AUTOCOMMIT", True):
-        yield checks.Warning(
-            f"TASKS[{alias!r}] follows DATABASES[{config.database!r}], whose AUTOCOMMIT is off. Django then runs no "
-            "on_commit callbacks, so the writes that wait for a commit are lost.",
-            hint="Remove 'AUTOCOMMIT' from that database, or 'on_commit' and 'database' from the backend's OPTIONS.",
-            id="dibs.W009",
-        )
     if not scheme_of(config.url).is_shared:
         return
     for other in entries():
@@ -166,6 +115,7 @@ def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
                 id="dibs.W002",
             )
     if config.is_shared and scheme_of(config.url).is_file:
+        databases: Any = settings.DATABASES
         mode = databases[config.database].get("OPTIONS", {}).get("transaction_mode")
         if str(mode).upper() not in {"IMMEDIATE", "EXCLUSIVE"}:
             yield checks.Warning(
@@ -173,25 +123,6 @@ def check_backend(alias: str) -> Iterator[checks.CheckMessage]:
                 hint="Add 'transaction_mode': 'IMMEDIATE' to the OPTIONS of that database.",
                 id="dibs.W003",
             )
-
-
-def _unfollowed_databases(config: Config) -> list[str]:
-    """Return the databases that no backend follows."""
-    if config.database is None:
-        return []
-    followed = {read_config(alias).database for alias in entries()}
-    return [name for name in _written_databases() if name not in followed]
-
-
-def _written_databases() -> list[str]:
-    """Return the databases that can have writes. A test mirror is a replica."""
-    databases: Any = settings.DATABASES
-    return [
-        name
-        for name, entry in databases.items()
-        if entry.get("ENGINE", "django.db.backends.dummy") != "django.db.backends.dummy"
-        and not entry.get("TEST", {}).get("MIRROR")
-    ]
 
 
 def _share_queue(one: Config, other: Config) -> bool:

@@ -24,7 +24,7 @@ from django.dispatch import receiver
 from dibs import CurrentJob, Dibs, JobCancelled, JobTimeout, UsageError
 from dibs.django.config import is_test_run
 from dibs.django.queries import Queries, follow
-from dibs.django.transactions import IN_ERROR, IN_TRANSACTION, read_status
+from dibs.django.transactions import IN_ERROR, IN_TRANSACTION, abandon, read_status
 
 log = logging.getLogger("dibs.worker")
 
@@ -109,8 +109,7 @@ class ConnectionScope:
             if _has_transaction(connection):  # the next job's writes would be part of it
                 if not must_close:
                     log.warning("A job left a transaction open; rolling it back. database=%s", connection.alias)
-                del connections[connection.alias]  # inside `atomic()`, Django would not reconnect
-                connection.close()
+                abandon(connection)
             elif must_close:
                 connection.close()
             else:

@@ -10,7 +10,8 @@ from typing import Any, Literal, Self, get_args
 
 from dibs.app import APPS, Dibs
 from dibs.brokers.contract import Broker
-from dibs.client.connection import CommitCallback, LazyBroker
+from dibs.client.connection import LazyBroker
+from dibs.client.django_blocks import watch_test_blocks
 from dibs.client.state import state_of
 from dibs.errors import BadOption, UnknownTask, UsageError
 from dibs.execution.caller_loop import on_this_loop
@@ -65,7 +66,7 @@ class Sandbox:
         self._exits.enter_context(_isolated(self._worker, self._clock))
         self._exits.enter_context(KEYRING.with_temporary_key())
         self._exits.callback(self._worker.transactions.close)
-        self._exits.enter_context(self._worker.transactions.django.watching())
+        watch_test_blocks()
         return self
 
     def __exit__(self, *raised: object) -> None:
@@ -129,10 +130,10 @@ class Sandbox:
 
     @property
     def in_test_transaction(self) -> bool:
-        """Whether the test runs inside a transaction that is never committed. Assign to it before the first enqueue.
+        """Whether the test runs inside a transaction of SQLAlchemy that is never committed. Set it before an enqueue.
 
-        A job then counts as committed when the application's own outermost block commits: an `atomic()` block in
-        Django's `TestCase`, or a SQLAlchemy session or savepoint. Outside such a block, it counts at once.
+        A job then counts as committed when the application's own session or outermost savepoint commits. Outside
+        these, it counts at once. Django's `TestCase` does not need this.
         """
         return self._worker.transactions.in_test_transaction
 
@@ -320,9 +321,6 @@ class _SandboxConnection(LazyBroker):
     def broker(self) -> Broker:
         self._worker.flush()
         return self._worker.broker_of(self._app)
-
-    def follow_commit(self, connection: object, callback: CommitCallback) -> None:
-        self._worker.transactions.django.follow(connection, callback)
 
     def use(self, url: str | None, *, may_create: bool | None, timeout: float) -> None:
         """Configure the app for the time after the sandbox."""

@@ -1,7 +1,8 @@
 """`enqueue_in` inside a sandbox: holds jobs back until the caller's transaction commits.
 
 Nothing is written to the caller's database. On SQLite, the connection's trace callback reports commits and rollbacks.
-A test's own transaction never commits. With `in_test_transaction`, the commit of the application's block counts.
+A test's own transaction never commits. In Django's `TestCase`, or with `in_test_transaction`, the commit of the
+application's block counts.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 
 from dibs.brokers.postgres.caller.kind import is_postgres
 from dibs.brokers.sqlite import caller_transaction
+from dibs.client.django_blocks import CommitCallback, is_in_test_case, on_commit
 from dibs.process.lending import Lent
 from dibs.testing.async_sqlite import join_aiosqlite
-from dibs.testing.django_blocks import DjangoBlocks, is_in_test_case
 from dibs.testing.sqlalchemy_blocks import SqlAlchemyBlocks
 from dibs.text import notices
 
@@ -38,7 +39,6 @@ class WatchedConnections:
 
     def __init__(self, *, in_test_transaction: bool) -> None:
         self.in_test_transaction = in_test_transaction
-        self.django = DjangoBlocks(self._on_inner_commit)
         self._sqlalchemy = SqlAlchemyBlocks(self._on_inner_commit)
         #: For each commit that did not count, whether its jobs still wait.
         self._held: list[Callable[[], bool]] = []
@@ -52,12 +52,11 @@ class WatchedConnections:
 
     def on_commit(self, given: Any, action: Action) -> None:
         """Run `action` in the first `flush` after the commit. Raises `UsageError` as `enqueue_in` does."""
-        action = _Once(action)  # the outer transaction may commit after all
+        action = CommitCallback(action)  # the outer transaction may commit after all
         self._on_real_commit(given, action)
-        commit = _Once(lambda: self._committed.append(action))
+        commit = CommitCallback(lambda: self._committed.append(action))
         if is_in_test_case(given):
-            given.on_commit(commit)
-            self.django.follow(given, commit)
+            on_commit(given, commit)
         else:
             self._sqlalchemy.follow(given, commit)
 
@@ -126,17 +125,6 @@ class WatchedConnections:
         with self._lock:
             self._listener = self._listener or CommitListener(self._committed.append)
             return self._listener
-
-
-class _Once:
-    def __init__(self, action: Action) -> None:
-        self._action = action
-        self.has_run = False
-
-    def __call__(self) -> None:
-        if not self.has_run:
-            self.has_run = True
-            self._action()
 
 
 class _Tracer:

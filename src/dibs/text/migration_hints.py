@@ -17,9 +17,7 @@ TASK_ATTRIBUTES: Advice = {
     "send defer": "task.enqueue(...)",
     "kiq defer_async enqueue_job": "await task.aenqueue(...)",
     "kicker": "await task.using(delay=5).aenqueue(...)",
-    "delay_on_commit apply_async_on_commit": (
-        "task.enqueue(...), with the option 'on_commit' or 'database' in Django's TASKS"
-    ),
+    "delay_on_commit apply_async_on_commit": "task.enqueue(...), which waits for the commit under dibs.django",
     "send_with_options schedule enqueue_in enqueue_at": (
         "task.enqueue(...), or with options task.using(delay=5).enqueue(...)"
     ),

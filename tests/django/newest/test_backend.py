@@ -272,7 +272,7 @@ def test_unique_and_limited_calls_have_their_results(app):
 
 
 def test_a_job_waits_for_the_commit_with_the_headers_of_its_call(configure):
-    app, tenant = configure(on_commit=True), ContextVar("tenant")
+    app, tenant = configure(), ContextVar("tenant")
     app.on_enqueue(lambda headers: headers.update(tenant=tenant.get()))
     with transaction.atomic():
         tenant.set("a")

@@ -29,7 +29,7 @@ def decorated(order, copies=2):
 
 
 @pytest.mark.parametrize("function", [with_context, decorated])
-def test_hooks_see_arguments_and_result_after_the_commit(configure, function):
+def test_hooks_see_arguments_at_the_call_and_the_result_after_the_commit(configure, function):
     app, seen = configure(on_commit=True), []
     app.on_enqueue(lambda headers, call: seen.append((call.id, call.arguments)))
 
@@ -41,7 +41,7 @@ def test_hooks_see_arguments_and_result_after_the_commit(configure, function):
 
     with transaction.atomic():
         result = task(takes_context=function is with_context)(function).enqueue(order=7)
-        assert seen == []
+        assert len(seen) == 1
     app.drain()
 
     assert seen == [(result.id, {"order": 7, "copies": 2}), ({"order": 7, "copies": 2}, [7, 2])]

@@ -189,8 +189,8 @@ def test_task_enqueued_follows_each_stored_job_although_callbacks_fail(project):
         from billing.tasks import throw
         seen = []
         task_enqueued.connect(lambda task_result, **_: seen.append(task_result.args) or 1 / 0, weak=False)
-        app.on_enqueue(lambda headers: headers.update(share=1 / divisors.pop(0)))
-        divisors = [1, 0, 1]
+        divisors, send = [1, 0, 1], app.broker.send
+        app.broker.send = lambda messages: 1 / divisors.pop(0) and send(messages)
         try:
             with transaction.atomic():
                 for name in ("first", "refused", "last"):
