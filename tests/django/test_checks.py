@@ -1,8 +1,6 @@
-"""The warnings about databases and schedules."""
+"""The checks of schedules and annotations."""
 
 import re
-
-import pytest
 
 SCHEDULED = """
     from dibs import Every
@@ -11,24 +9,6 @@ SCHEDULED = """
     @app.task(schedule=Every(days=1))
     def clean(): ...
 """
-
-
-@pytest.mark.parametrize(("zone", "lines"), [("Europe/London", ["4", "5"]), ("Etc/UTC", [])])
-def test_a_cron_without_a_zone_gets_a_warning_under_another_time_zone(project, zone, lines):
-    project.configure(f"TIME_ZONE = {zone!r}")
-    project.append(
-        "shop/rules.py",
-        """
-        import dibs
-        from dibs import Cron as Rule
-        Rule("25 8 * * *")
-        dibs.Cron("@daily")
-        Rule("25 8 * * *", zone="UTC")
-        Rule("*/5 * * * *")
-        """,
-    )
-
-    assert sorted(re.findall(r"\(dibs.W007\) .*rules.py:(\d+)", project.manage("check"))) == lines
 
 
 def test_schedules_that_a_worker_does_not_import_get_a_warning(project):

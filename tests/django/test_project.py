@@ -34,6 +34,7 @@ def test_the_package_uses_only_the_public_api_with_named_exceptions():
     others |= {"dibs.app", "dibs.client.state"}  # the transactions, the login and `before_save`
     others |= {"dibs.client.django_blocks", "dibs.client.enqueuer", "dibs.model.message"}  # a write that waits
     others.add("dibs.functions.annotations")  # finds a `Secret`, which Django's `@task` cannot take
+    others |= {"dibs.operations.schedules", "dibs.schedules.cron_syntax", "dibs.schedules.rules"}  # a `Cron`'s zone
     others.add("dibs.task")  # the alias `AnyTask`
     others.add("dibs.model.passwords")  # keeps them out of errors
     assert ours == {*others, *for_names, *for_flows, *for_systems, *for_logins}

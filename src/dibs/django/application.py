@@ -46,6 +46,7 @@ from dibs.task import AnyTask
 
 if TYPE_CHECKING:
     from dibs.flows.graph import CallGraph
+    from dibs.operations.schedules import Schedules
 
 log = logging.getLogger("dibs.producer")
 
@@ -136,6 +137,12 @@ class DjangoApp(Dibs):
         if not self._accepts_schedules and (options_of(function) | options).get("schedule") is not None:
             log.warning("schedule does not tick; import its module in a tasks module task=%s", task.name)
         return task
+
+    @property
+    def schedules(self) -> Schedules:
+        from dibs.django.schedules import DjangoSchedules  # noqa: PLC0415 -- an enqueue does not need it
+
+        return DjangoSchedules(self, state_of(self).schedules)
 
     def close_schedules(self) -> None:
         """Warn of each scheduled task from now on. A worker has read the schedules before its `on_start` hooks."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import datetime as dt
 import os
 import re
 import sys
@@ -14,7 +13,6 @@ from contextlib import closing
 from importlib import import_module
 from pathlib import Path
 from typing import Any
-from zoneinfo import ZoneInfo
 
 from django.apps import apps
 from django.conf import settings
@@ -33,8 +31,6 @@ from dibs.text.commands import command
 
 #: The most seconds to wait for the server. Django has usually just connected to it.
 _TIMEOUT = 5.0
-#: A rule that ticks in every hour of every day is the same in all zones.
-_EVERY_HOUR = r"(?i)\s*(@hourly|\S+(\s+\*){4})\s*"
 
 
 def check_project(**_: object) -> Iterator[checks.CheckMessage]:
@@ -72,7 +68,7 @@ def check_project(**_: object) -> Iterator[checks.CheckMessage]:
 
 
 def check_schedules(**_: object) -> Iterator[checks.CheckMessage]:
-    """Report the schedules that will not tick, or not at the time that their author probably means."""
+    """Report the schedules that will not tick."""
     if unseen := list(_unseen_schedules()):
         import_views()  # as a worker does; Django's own checks report an error
     for name in (name for name in unseen if name not in sys.modules):
@@ -81,14 +77,6 @@ def check_schedules(**_: object) -> Iterator[checks.CheckMessage]:
             hint=f"Move it to a tasks module, or add this line to one: import {name}",
             id="dibs.W006",
         )
-    zone, year = settings.TIME_ZONE, dt.datetime.now(dt.UTC).year
-    if zone and any(dt.datetime(year, month, 1, tzinfo=ZoneInfo(zone)).utcoffset() for month in (1, 7)):
-        for place in _crons_without_zone():
-            yield checks.Warning(
-                f"The Cron at {place} ticks in UTC, but TIME_ZONE is {zone!r}.",
-                hint='Add zone=settings.TIME_ZONE, or zone="UTC" to keep its times.',
-                id="dibs.W007",
-            )
 
 
 def check_annotations(**_: object) -> Iterator[checks.CheckMessage]:
@@ -167,19 +155,8 @@ def _unseen_schedules() -> Iterator[str]:
     It reads the project's source, because a module that nobody imports declares nothing.
     """
     for name, path in _modules():
-        if name not in sys.modules and name not in failures and any(map(_declares, _nodes(path, b"schedule"))):
+        if name not in sys.modules and name not in failures and any(map(_declares, _nodes(path))):
             yield name
-
-
-def _crons_without_zone() -> Iterator[str]:
-    """Yield file and line of each `Cron` that names no zone, although its ticks depend on it."""
-    for _, path in _modules():
-        nodes = _nodes(path, b"Cron")
-        imports = [node for node in nodes if isinstance(node, ast.ImportFrom) and node.module == "dibs"]
-        names = {each.asname or each.name for node in imports for each in node.names if each.name == "Cron"}
-        for node in nodes:
-            if isinstance(node, ast.Call) and ast.unparse(node.func) in {"dibs.Cron", *names} and _needs_zone(node):
-                yield f"{path}:{node.lineno}"
 
 
 def _declares(node: ast.AST) -> bool:
@@ -189,13 +166,6 @@ def _declares(node: ast.AST) -> bool:
     if name.rpartition(".")[2] in {"task", "task_options"}:
         return any(each.arg == "schedule" and ast.unparse(each.value) != "None" for each in node.keywords)
     return name.endswith("schedules.declare")
-
-
-def _needs_zone(call: ast.Call) -> bool:
-    if any(each.arg in {"zone", None} for each in call.keywords):
-        return False
-    expression = call.args[0] if call.args else None
-    return not (isinstance(expression, ast.Constant) and re.fullmatch(_EVERY_HOUR, str(expression.value)))
 
 
 def _modules() -> Iterator[tuple[str, Path]]:
@@ -223,11 +193,11 @@ def _is_code(name: str) -> bool:
     return name.isidentifier() and name != "migrations" and not re.match(TESTS, name)
 
 
-def _nodes(path: Path, word: bytes) -> list[ast.AST]:
-    """Return the syntax of a module that uses dibs and contains the word."""
+def _nodes(path: Path) -> list[ast.AST]:
+    """Return the syntax of a module that uses dibs and mentions a schedule."""
     try:
         source = path.read_bytes()
-        if word not in source or not re.search(OUR_IMPORT, source):
+        if b"schedule" not in source or not re.search(OUR_IMPORT, source):
             return []
         with warnings.catch_warnings(action="ignore"):  # importing the module shows them
             return list(ast.walk(ast.parse(source)))

@@ -14,7 +14,7 @@ import traceback
 from importlib import import_module
 from urllib.parse import unquote
 
-from dibs import AppNotFound, Dibs
+from dibs import AppNotFound, Dibs, UsageError
 from dibs.worker.django_advice import advise_preparation
 
 log = logging.getLogger("dibs.worker")
@@ -67,9 +67,11 @@ def _import_views() -> None:
     from django.conf import settings  # noqa: PLC0415
     from django.db import connections  # noqa: PLC0415
 
-    from dibs.django.discovery import import_views  # noqa: PLC0415
+    from dibs.django.discovery import failures, import_views  # noqa: PLC0415
 
-    if error := import_views():
+    if isinstance(error := import_views(), UsageError):  # a refused schedule must not just stop ticking
+        failures[settings.ROOT_URLCONF] = error
+    elif error:
         log.warning("URLs cannot be imported module=%s error=%s", settings.ROOT_URLCONF, type(error).__name__)
     connections.close_all()  # jobs may run on other threads
 
@@ -78,10 +80,10 @@ def _require_tasks() -> None:
     from dibs.django.discovery import failures, is_foreign  # noqa: PLC0415
 
     for name, error in failures.items():
-        if not is_foreign(name):
+        if isinstance(error, UsageError) or not is_foreign(name):
             raise AppNotFound(f"{name} cannot be imported.{_advise(error)}") from error
         log.warning("tasks module cannot be imported module=%s error=%s", name, type(error).__name__)
 
 
 def _advise(error: BaseException) -> str:
-    return "" if isinstance(error, SyntaxError) else f"\n{advise_preparation()}"
+    return "" if isinstance(error, SyntaxError | UsageError) else f"\n{advise_preparation()}"

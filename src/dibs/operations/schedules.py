@@ -61,6 +61,7 @@ class Schedules:
             MessageTooLarge: the arguments and headers have more than 16 KiB.
         """
         definition = _check_size(_define(name, rule, call, is_declared=True))
+        self._check_zone(name, rule)
         self._declare(name, lambda: definition)
         state_of(self._app).origins.record()
 
@@ -71,6 +72,7 @@ class Schedules:
         uses the task's options in the workers' present code, except those that the call set with `using`.
         """
         definition = _define(name, rule, call, is_declared=False)
+        self._check_zone(name, rule)
         if name in self._declared:
             raise changes.declared_error(name)
         enqueuer = Enqueuer(self._app)
@@ -170,6 +172,7 @@ class Schedules:
     def _declare_task(self, task: AnyTask, rule: Cron | Every) -> None:
         """Declare the schedule of `@app.task(schedule=...)`. The task's annotations may not be resolvable yet."""
         _check_rule(_check_name(task.name), rule)
+        self._check_zone(task.name, rule)
         _check_options(task.name, task.options)
         if not task.signature.fits_no_arguments:
             raise BadTask(
@@ -177,6 +180,9 @@ class Schedules:
                 f'write app.schedules.declare("NAME", {rule!r}, {task.name.rpartition(".")[2]}.prepare(...)).'
             )
         self._declare(task.name, functools.cache(lambda: _define(task.name, rule, task.prepare(), is_declared=True)))
+
+    def _check_zone(self, name: str, rule: Cron | Every) -> None:
+        """Accept UTC as the default. A Django project may have another zone."""
 
     def _declare(self, name: str, define: Callable[[], Definition]) -> None:
         if name in self._declared:

@@ -23,6 +23,15 @@ MILLISECOND = dt.timedelta(milliseconds=1)
 _SHORTEST, _LONGEST = dt.timedelta(seconds=1), dt.timedelta(days=36_525)
 
 
+class _Unnamed(str):
+    """The default zone, which `lacks_zone` tells from an explicit "UTC"."""
+
+    __slots__ = ()
+
+
+_DEFAULT_ZONE = _Unnamed("UTC")
+
+
 class Rule(Value, ABC):
     """The times at which a schedule ticks, and how it treats missed and overlapping ticks."""
 
@@ -95,7 +104,8 @@ class Cron(Rule):
             last of the month, the weekday `mon#1` its first Monday, and `friL` its last Friday. If both day fields
             are restricted, either may match. Aliases: `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`,
             `@yearly` and `@annually`.
-        zone: the name of an IANA time zone. "EST" and "MST" have no summer time, and cause a warning.
+        zone: the name of an IANA time zone. "EST" and "MST" have no summer time, and cause a warning. Under
+            Django it is required, unless `TIME_ZONE` is UTC.
         catch_up: which missed ticks run after downtime: "last", "none", or "all" (up to 100; needs `overlap`).
         overlap: enqueue a tick even if the previous job is unfinished. By default that tick is skipped.
 
@@ -103,14 +113,18 @@ class Cron(Rule):
         BadOption: the expression or an option is invalid, the date never occurs, or the zone is unknown.
     """
 
+    _lacks_zone = False
+
     def __init__(
-        self, expression: str, *, zone: str = "UTC", catch_up: CatchUp = "last", overlap: bool = False
+        self, expression: str, *, zone: str = _DEFAULT_ZONE, catch_up: CatchUp = "last", overlap: bool = False
     ) -> None:
         from dibs.schedules import cron_syntax  # noqa: PLC0415
 
         super().__init__(catch_up, overlap)
         self._pattern = cron_syntax.parse(expression)
         self._zone = cron_syntax.load_zone(zone)
+        if zone is _DEFAULT_ZONE:
+            self._lacks_zone = True
         self._expression = cron_syntax.normalize(expression)
         if not sys._getframe(1).f_globals.get("__name__", "").startswith("dibs."):  # noqa: SLF001 -- not a stored rule
             cron_syntax.warn_of_fixed_zone(zone)
@@ -183,6 +197,11 @@ class Every(Rule):
             if not rest:
                 return f"{unit}={count}"
         return f"seconds={self._interval.total_seconds()}"
+
+
+def lacks_zone(rule: object) -> bool:
+    """Tell whether this is a `Cron` whose author named no zone. That is not part of its value, and is not stored."""
+    return isinstance(rule, Cron) and rule._lacks_zone  # noqa: SLF001 -- of this module
 
 
 def _make_interval(**units: float) -> dt.timedelta:

@@ -255,6 +255,17 @@ def test_a_decorator_may_supply_arguments(configure):
     assert finish(tasks.injected_once.enqueue(2)).return_value == ["client", 2]
 
 
+def nightly(): ...
+
+
+def test_a_cron_needs_its_zone(configure):
+    configure()
+
+    with pytest.raises(InvalidTask, match="TIME_ZONE is 'Asia/Tokyo'"):
+        task(task_options(schedule=dibs.Cron("@daily"))(nightly))
+    task(task_options(schedule=dibs.Cron("@daily", zone="UTC"))(nightly))
+
+
 def test_unique_calls_are_merged(configure):
     app = configure(on_commit=True)
     first, second, other = tasks.sync.enqueue(1), tasks.sync.enqueue(customer=1), tasks.sync.enqueue(2)
