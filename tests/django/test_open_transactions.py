@@ -1,4 +1,4 @@
-"""A transaction that a job leaves open does not reach the next job."""
+"""A transaction that a job leaves open fails that job, and does not reach the next one."""
 
 import pytest
 
@@ -14,19 +14,29 @@ def test_the_job_after_a_raw_begin_commits_its_writes(project, database, request
     project.append(
         "shop/tasks.py",
         """
+        from asgiref.sync import sync_to_async
+
         @app.task
         def begin() -> None:
             transaction.get_connection().cursor().execute("BEGIN")
 
         @app.task
+        async def abegin() -> None:
+            await sync_to_async(begin)()
+
+        @app.task
         def write() -> None:
-            Order.objects.create()
+            with transaction.atomic():
+                Order.objects.create()
         """,
     )
     project.manage("migrate", "--run-syncdb")
-    project.shell("begin.enqueue(); write.enqueue()")
+    project.shell("abegin.enqueue(); begin.enqueue(); write.enqueue()")
 
-    log = project.manage("dibs", "worker", "-p", "1", "-c", "1", "--burst")
+    project.manage("dibs", "worker", "-p", "1", "-c", "1", "--burst")
 
-    assert project.shell("print(Order.objects.count())") == "1"
-    assert log.count("A job left a transaction open") == 1
+    found = project.shell("""
+        dead = app.jobs(status="dead").jobs
+        print(Order.objects.count(), ["left a transaction open" in app.job(job.id).info().error for job in dead])
+    """)
+    assert found == "1 [True, True]"

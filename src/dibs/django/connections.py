@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import copy
 import functools
-import logging
 import threading
 from collections import deque
 from collections.abc import Callable
@@ -25,8 +24,6 @@ from dibs import CurrentJob, Dibs, JobCancelled, JobTimeout, UsageError
 from dibs.django.config import is_test_run
 from dibs.django.queries import Queries, follow
 from dibs.django.transactions import IN_ERROR, IN_TRANSACTION, abandon, read_status
-
-log = logging.getLogger("dibs.worker")
 
 #: The main thread's connections in a test run, by alias.
 _test_connections: dict[str, Any] = {}
@@ -81,7 +78,7 @@ class ConnectionScope:
     def __exit__(self, kind: object, error: object, trace: object) -> None:
         # An interrupt can leave a query unfinished without Django noticing.
         is_interrupted = isinstance(error, (JobTimeout, JobCancelled))
-        self._release(must_close=is_interrupted)
+        self._release(must_close=is_interrupted, has_failed=error is not None)
         if not is_interrupted:
             _return_caches(self._caches)
 
@@ -96,19 +93,21 @@ class ConnectionScope:
 
     async def __aexit__(self, *raised: object) -> None:
         try:
-            await sync_to_async(self._release)(must_close=True)  # the job's thread ends here
+            # The job's thread ends here.
+            await sync_to_async(self._release)(must_close=True, has_failed=raised[1] is not None)
             if not isinstance(raised[1], (JobTimeout, JobCancelled, asyncio.CancelledError)):
                 _return_caches(self._caches)
         finally:
             await self._thread.__aexit__(*raised)
 
-    def _release(self, *, must_close: bool) -> None:
+    def _release(self, *, must_close: bool, has_failed: bool) -> None:
+        lost = []
         for connection in connections.all(initialized_only=True):
             if connection in self._spared:
                 continue
             if _has_transaction(connection):  # the next job's writes would be part of it
-                if not must_close:
-                    log.warning("A job left a transaction open; rolling it back. database=%s", connection.alias)
+                if connection.in_atomic_block or connection.settings_dict["AUTOCOMMIT"]:  # else any read opens one
+                    lost.append(connection.alias)
                 abandon(connection)
             elif must_close:
                 connection.close()
@@ -118,6 +117,11 @@ class ConnectionScope:
             del connections[connection.alias]
             connection.dec_thread_sharing()
         caches.close_all()
+        if lost and not has_failed:
+            raise UsageError(
+                f"The job left a transaction open on database {lost[0]!r}, so its writes were rolled back. "
+                "Put them into `with transaction.atomic():`."
+            )
 
 
 def refuse_save_in_atomic(step: str) -> None:

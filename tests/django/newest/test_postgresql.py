@@ -55,7 +55,10 @@ def test_a_persistent_connection_is_reused_checked_and_repaired(server, project,
     server.execute("SELECT pg_terminate_backend(%s)", [first[0]])
     until(lambda: not others(server))
 
-    assert run(tasks.count.prepare(), tasks.leave_transaction_open.prepare(), tasks.count.prepare()) == [0, None, 0]
+    assert run(tasks.count.prepare()) == [0]
+    with pytest.raises(JobFailed):
+        run(tasks.leave_transaction_open.prepare())
+    assert run(tasks.count.prepare()) == [0]
 
 
 def test_a_broken_or_interrupted_query_fails_only_its_own_job(server, project, run):
