@@ -30,7 +30,7 @@ NEWEST_POSTGRES := 18
 NEWEST_POSTGRES_PYTEST := DIBS_TEST_POSTGRES=$(NEWEST_POSTGRES) $(PYTEST)
 # Each runs pytest at most once, so that a failure hides no other test, and ARGS can select the failed one.
 NIGHTLY := test-rest test-older test-sweeps test-chaos test-failover test-cluster test-network test-lowest \
-	test-django test-older-django test-sentry test-postgres test-rabbitmq-4.2 test-rabbitmq-newest \
+	test-without-root test-django test-older-django test-sentry test-postgres test-rabbitmq-4.2 test-rabbitmq-newest \
 	types-platforms test-macos test-wine test-package
 THOROUGH := thorough-rest thorough-postgres thorough-rabbitmq thorough-chaos thorough-sweeps
 WITH_SERVERS := $(BIN)/python -m tests.platforms.servers
@@ -118,6 +118,10 @@ test-chaos: programs # Run `dibs chaos` on each broker
 
 test-lowest: servers $(VENV)/.installed-lowest # Run `make test` with the lowest versions of the dependencies
 	tools/in_memory .releases/lowest/bin/python -m pytest --randomly-seed $(SEED) $(SHORT) $(ARGS)
+
+# ARGS and SEED reach the second make through MAKEFLAGS.
+test-without-root: $(VENV)/.installed-dev # Run `make test` as an ordinary user; root runs it as nobody, in a new copy
+	tools/without_root make test
 
 test-django: programs # Run the tests of Django's task backend
 	$(PYTEST) -n 3 --dist loadfile tests/django/newest $(ARGS)
