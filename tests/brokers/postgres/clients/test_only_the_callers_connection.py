@@ -1,7 +1,7 @@
 """An enqueue in the application's transaction needs no other connection, and leaves that one as it was."""
 
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 
 import psycopg
 import pytest
@@ -181,27 +181,30 @@ def test_no_statement_is_prepared(installed, app, driver):
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
-def test_private_arguments_are_in_the_statements_text_only_with_a_warning(installed, app, driver, caplog):
+def test_private_arguments_are_never_in_the_statements_text(installed, app, driver):
+    call = app.tasks["private"].prepare("x")
+
     with connect(driver, installed.url) as own:
         own.enqueue(app, app.tasks["plain"].prepare("x"))
-        assert not caplog.messages
-        for _ in range(2):
-            (job,) = own.enqueue(app, app.tasks["private"].prepare("x"))
-        shown = installed.sql("SELECT count(*) FROM pg_stat_activity WHERE strpos(query, %s) > 0", [job.id])
+        with pytest.raises(UsageError, match="after the commit") if "psycopg2" in driver else nullcontext():
+            own.enqueue(app, call)
+        shown = installed.sql("SELECT count(*) FROM pg_stat_activity WHERE strpos(query, %s) > 0", [call.message.id])
 
-    assert shown == [(int("psycopg2" in driver),)]
-    assert caplog.text.count("private jobs are therefore visible") == shown[0][0]
+    assert shown == [(0,)]
 
 
-def test_sqlalchemy_with_client_cursors_gets_that_warning_too(installed, app, caplog):
+def test_sqlalchemy_with_client_cursors_must_enqueue_a_private_job_after_the_commit(installed, app):
     url = installed.url.replace("://", "+psycopg://")
     engine = create_engine(url, connect_args={"cursor_factory": psycopg.ClientCursor})
 
     with engine.begin() as connection:
-        app.enqueue_in(connection, [app.tasks["private"].prepare("x")])
+        with pytest.raises(UsageError, match="after the commit"):
+            app.enqueue_in(connection, [app.tasks["private"].prepare("x")])
+        app.enqueue_in(connection, [app.tasks["plain"].prepare("kept")])
     engine.dispose()
+    app.tasks["private"].enqueue("x")
 
-    assert "private jobs are therefore visible" in caplog.text
+    assert len(app.drain()) == 2
 
 
 def test_unusual_settings_neither_matter_nor_change_from_the_installation_to_the_job(postgres_world):

@@ -23,7 +23,6 @@ from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.rows import NewJobs
 from dibs.errors import AccessRefused, JobExists, StoreGone, UsageError
-from dibs.text import notices
 from dibs.text.commands import command
 
 _INSTALLATION = "SELECT dibs_installation_1()"
@@ -68,14 +67,17 @@ class CallerTransactions:
         self._identity = _TIMED.format(database.qualify(_IDENTITY))
         #: The logins that have passed the check.
         self._logins: dict[tuple[object, ...], _Target] = {}
-        self._has_warned = False
 
     def store(self, connection: object, jobs: NewJobs) -> None:
         caller = adopt(connection)
         if not jobs.messages:
             return
-        if caller.inlines_parameters:
-            self._warn_if_private(jobs)
+        if caller.inlines_parameters and any(message.is_private for message in jobs.messages):
+            raise UsageError(
+                "The connection writes parameters into its statements, as psycopg2 does, so the server would show "
+                "and log the arguments of a private job. Nothing was stored. Use psycopg 3 or asyncpg, or enqueue "
+                "private jobs after the commit."
+            )
         key = caller.key
         try:
             if target := self._logins.get(key):
@@ -148,12 +150,3 @@ class CallerTransactions:
             f"The connection is to another database ({login['dbname']!r} on {login['host']}) than the app's jobs, "
             f"which are in {self._database.location}. Use a connection to the same database, or enqueue without one."
         )
-
-    def _warn_if_private(self, jobs: NewJobs) -> None:
-        if not self._has_warned and any(message.is_private for message in jobs.messages):
-            self._has_warned = True
-            notices.log(
-                "The connection writes parameters into its statements, as psycopg2 does. The arguments of "
-                "private jobs are therefore visible in pg_stat_activity, and in the server's log after an error. To "
-                "avoid that, use psycopg 3 or asyncpg, or enqueue private jobs after the commit."
-            )
