@@ -309,7 +309,9 @@ def _source(module):
     text = inspect.getsource(import_module(module))
     tree = ast.parse(text)
     for node in ast.walk(tree):  # show the value of a default, not the name of its constant
-        if isinstance(node, ast.Name) and isinstance(value := vars(import_module(module)).get(node.id), int | float):
+        if isinstance(node, ast.Name) and isinstance(
+            value := vars(import_module(module)).get(node.id), int | float | str
+        ):
             node.id = repr(value)
     definitions = {node.name: node for node in tree.body if isinstance(node, (ast.ClassDef, *_FUNCTIONS))}
     return [line.strip() for line in text.splitlines()], definitions

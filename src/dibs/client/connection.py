@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable, Mapping
-from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -26,16 +25,6 @@ from dibs.text.escaping import trimmed
 _LONGEST_TIMEOUT = 24 * 86400.0
 #: Returns the address for a URL and its parts.
 Locator = Callable[[str, Address], Address]
-
-
-class CommitCallback(Protocol):
-    """An `on_commit` callback that dibs has given to a connection of Django."""
-
-    has_run: bool
-
-    def __call__(self) -> None:
-        """Do the work that has waited for the commit."""
-        ...
 
 
 class LazyBroker:
@@ -129,9 +118,6 @@ class LazyBroker:
         """Return a call for another thread, for which `handover_timeout` and its own `timeout` have begun."""
         longest = self._handover_timeout
         return self._backlog.from_now(call, longest if timeout is None else min(timeout, longest))
-
-    def follow_commit(self, connection: object, callback: CommitCallback) -> None:
-        """Do nothing. A sandbox may run the callback itself, because a test's transaction never commits."""
 
     def create_default(self) -> bool:
         """Create the default file if that is the broker and is missing. Return whether this call created it.

@@ -34,7 +34,7 @@ def url_of(alias: str, database: Mapping[str, Any], own: Mapping[str, str] | Non
         return _postgres_url(database, own or {})
     if not re.search("sqlite|spatialite", vendor):
         raise BadOption(
-            f"'database' needs SQLite or PostgreSQL, which DATABASES[{alias!r}] does not use. Use 'on_commit': True."
+            f"'database' needs SQLite or PostgreSQL, which DATABASES[{alias!r}] does not use. Remove that option."
         )
     path = Path(database.get("NAME") or "")
     if not path.is_absolute():
