@@ -483,7 +483,7 @@ class Call(msgspec.Struct, frozen=True):
         if inspect.iscoroutine(result):
             result.close()
         name = getattr(self.function, "__qualname__", repr(self.function))
-        return Dead("failed", f"{name} {why}", run=run)
+        return Dead("failed", clip_error(f"{name} {why}"), run=run)
 
 
 def overtime_text(timeout: float) -> str:

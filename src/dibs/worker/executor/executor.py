@@ -28,7 +28,6 @@ from dibs.execution.thread_contexts import stop_inheritance
 from dibs.functions.decorators import name_decorator
 from dibs.model.keyring import KEYRING
 from dibs.model.options import Policy
-from dibs.model.url import mask
 from dibs.operations.schedule_catalog import describe_late
 from dibs.outcome import Done, JobInterrupted, Outcome, Reason, clip_error
 from dibs.system import inspection
@@ -142,7 +141,7 @@ class Executor:
         except BaseException as error:  # noqa: BLE001 -- any error of a hook must reach the supervisor
             if (cause := self.find_async()) is not None:
                 explain_loop(error, cause)
-            self.link.send(StartFailed(clip_error(f"An on_start hook failed.\n{mask(traceback.format_exc())}")))
+            self.link.send(StartFailed(clip_error(f"An on_start hook failed.\n{traceback.format_exc()}")))
             sys.exit(1)
         after_hooks()
         if problem := _check_secret_keys(app):  # after the hooks, which may fetch the keys
