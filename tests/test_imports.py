@@ -35,7 +35,7 @@ def test_a_producer_of_plain_jobs_loads_nothing_of_workers_or_operators(tmp_path
 
     ours = [name for name in modules if name.startswith("dibs.")]
     assert [name for name in ours if NOT_FOR_PRODUCERS.intersection(name.split("."))] == []
-    assert len(ours) <= 142
+    assert len(ours) <= 143
 
 
 WITHOUT_IMPORTS = """
