@@ -14,6 +14,8 @@ from dibs.text import notices
 
 #: Ms for which a record is kept, and the most records of a namespace.
 KEEP, MOST_RECORDS = 30 * 86_400_000, 50_000
+#: The `action` of a record that the audit does not show. See `Ledger.mark`.
+MARK = "mark"
 #: The targets that a description names.
 _NAMED = 3
 

@@ -198,6 +198,13 @@ class Ledger(Protocol):
         """Return the actions of operators from `since` up to but not including `until`, newest first."""
         ...
 
+    def mark(self, at: int, name: str) -> str | None:
+        """Return the `details` of the first `MARK` that `Broker.record_action` stored with this time and id.
+
+        Held by `tests/dashboard/test_once.py`.
+        """
+        ...
+
     def workers(self) -> list[WorkerInfo]:
         """Return the latest report of each live worker, sorted by name.
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 import msgspec
 
 from dibs.brokers.tables.connection import Connection
-from dibs.ledger.audit import KEEP, MOST_RECORDS, AuditRecord
+from dibs.ledger.audit import KEEP, MARK, MOST_RECORDS, AuditRecord
 from dibs.model.message import now_ms
 
 # All are served by the primary key. A record may arrive twice on RabbitMQ.
@@ -25,10 +25,14 @@ _READ = """
 SELECT '', record FROM dibs_audit WHERE namespace = ? AND acted >= ? AND acted < ?
 ORDER BY acted DESC, id DESC LIMIT ?
 """
+_READ_MARK = "SELECT record FROM dibs_audit WHERE namespace = ? AND acted = ? AND id = ?"
 # Served by dibs_audit_in_order.
 _READ_ALL = """
-SELECT namespace, record FROM dibs_audit WHERE acted >= ? AND acted < ? ORDER BY acted DESC, id DESC LIMIT ?
+SELECT namespace, record FROM dibs_audit WHERE namespace <> ? AND acted >= ? AND acted < ?
+ORDER BY acted DESC, id DESC LIMIT ?
 """
+#: The namespace of all marks, so that they push no action out. That of an app is empty, or ends with a dot.
+_MARKS = "marks"
 #: Later than every record.
 _END = 2**62
 
@@ -38,13 +42,14 @@ _DECODER = msgspec.json.Decoder(AuditRecord)
 def store(connection: Connection, records: Iterable[AuditRecord], *, prefix: str = "") -> None:
     """Store records, and delete those that are too old or too many. `prefix`: the namespace with its dot, or ""."""
     rows = [
-        (prefix, each.at, each._id, msgspec.json.encode(each).decode())  # noqa: SLF001 -- hidden only from users
+        (_MARKS if each.action == MARK else prefix, each.at, each._id, msgspec.json.encode(each).decode())  # noqa: SLF001
         for each in records
         if 0 < each.at < _END
     ]
     connection.executemany(_INSERT, rows)
-    connection.execute(_PRUNE_OLD, (prefix, now_ms() - KEEP))
-    connection.execute(_PRUNE_SURPLUS, {"namespace": prefix, "most": MOST_RECORDS})
+    for namespace in sorted({row[0] for row in rows}):
+        connection.execute(_PRUNE_OLD, (namespace, now_ms() - KEEP))
+        connection.execute(_PRUNE_SURPLUS, {"namespace": namespace, "most": MOST_RECORDS})
 
 
 def decode(texts: Iterable[bytes | str]) -> list[AuditRecord]:
@@ -61,9 +66,16 @@ def read(
 ) -> list[AuditRecord]:
     """Return records, newest first. See `Ledger.audit`. A `prefix` of None selects every namespace."""
     bounds = max(since, now_ms() - KEEP), _END if until is None else until, min(limit, _END)
-    rows = connection.execute(_READ_ALL, bounds) if prefix is None else connection.execute(_READ, (prefix, *bounds))
+    query, namespace = (_READ_ALL, _MARKS) if prefix is None else (_READ, prefix)
+    rows = connection.execute(query, (namespace, *bounds))
     return [
         msgspec.structs.replace(record, namespace=namespace.removesuffix("."))
         for namespace, text in rows.fetchall()
         for record in decode([text])
     ]
+
+
+def read_mark(connection: Connection, at: int, name: str) -> str | None:
+    """See `Ledger.mark`."""
+    rows = connection.execute(_READ_MARK, (_MARKS, at, name)).fetchall()
+    return next((record.details for record in decode(text for (text,) in rows)), None)

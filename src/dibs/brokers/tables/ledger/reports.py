@@ -205,5 +205,10 @@ class TableLedger(ABC):
 
         return self._read(lambda connection: read(connection, since, until, limit=limit, prefix=self._audit_prefix()))
 
+    def mark(self, at: int, name: str) -> str | None:
+        from dibs.brokers.tables.ledger.audit import read_mark  # noqa: PLC0415
+
+        return self._read(lambda connection: read_mark(connection, at, name))
+
     def _scope(self, connection: Connection) -> _Scope:
         return {"prefix": self._prefix, "hidden": self._hidden(connection)}
