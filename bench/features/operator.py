@@ -137,9 +137,12 @@ def measure(url: str) -> None:
     with dibs_worker("bench.features.operator:app", url):
         until(lambda: bool(app.jobs(status="running").jobs))
         names = {"hung": job.id} | _group_ids(url)
-        with _dashboard(url) as address:
+        token = os.urandom(16).hex()
+        with _dashboard(url, token) as address:
             for page in _PAGES.splitlines():
-                with _timed(page), urllib.request.urlopen(address + page.format(**names)) as answer:
+                request = urllib.request.Request(address + page.format(**names))
+                request.add_header("Authorization", f"Bearer {token}")
+                with _timed(page), urllib.request.urlopen(request) as answer:
                     answer.read()
         for command in ["--version", *_COMMANDS.splitlines()]:
             if not command.startswith("retry") or app.broker.capabilities.counts_held:
@@ -189,7 +192,7 @@ def _dibs(url: str, command: str) -> str:
 
 
 @contextmanager
-def _dashboard(url: str) -> Iterator[str]:
+def _dashboard(url: str, token: str) -> Iterator[str]:
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
 
@@ -198,7 +201,8 @@ def _dashboard(url: str) -> Iterator[str]:
             return True
         return False
 
-    with running([*_DIBS, "dashboard", "--bind", f"127.0.0.1:{port}"], {"DIBS_URL": url}):
+    env = {"DIBS_URL": url, "DIBS_DASHBOARD_TOKEN": token}
+    with running([*_DIBS, "dashboard", "--bind", f"127.0.0.1:{port}"], env):
         until(is_up)
         yield f"http://127.0.0.1:{port}"
 

@@ -338,7 +338,7 @@ def _snapshot(worker: str, host: str, pid: int, slots: int, now: int, running: l
 
 def main() -> None:
     """Make them."""
-    site = Site(Shop(), Access(), is_read_only=False, is_local=True, cookies=Cookies(), target=Target())
+    site = Site(Shop(), Access(), is_read_only=False, cookies=Cookies(), target=Target())
     pictures: tuple[tuple[str, Mode, str, int], ...] = (
         ("dashboard", "light", "/", 1052),
         ("dashboard-dark", "dark", "/", 1052),

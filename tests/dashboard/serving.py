@@ -85,7 +85,7 @@ def visiting(scene: Scene, **options: object) -> Iterator[httpx.Client]:
 
 @contextmanager
 def started(shell: Shell, *arguments: str, **env: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """Start it on any free port; yields its process and its address."""
+    """Start it on any free port; yields its process and the link that it prints, without a slash at the end."""
     with subprocess.Popen(
         [*DIBS, "dashboard", "--bind", "127.0.0.1:0", *arguments],
         cwd=shell.directory,
@@ -97,11 +97,19 @@ def started(shell: Shell, *arguments: str, **env: str) -> Iterator[tuple[subproc
         try:
             assert process.stdout is not None
             said = process.stdout.readline()
-            found = re.search(r"at (http://\S+)/ shows", said)
+            found = re.search(r"at (http://\S+?)/? shows", said)
             assert found, said + (process.communicate()[1] if process.poll() is not None else "")
             yield process, found[1]
         finally:
             process.kill()
+
+
+@contextmanager
+def opened(link):
+    """Yield a client that has opened the link of `dibs dashboard`."""
+    with httpx.Client(base_url=link.partition("/login")[0], trust_env=False, timeout=60) as client:
+        assert client.get(link).status_code == 303
+        yield client
 
 
 @contextmanager

@@ -11,7 +11,7 @@ import pytest
 
 from dibs import BadOption
 from dibs.dashboard import dashboard
-from dibs.dashboard.access import Access, is_loopback
+from dibs.dashboard.access import Access
 from dibs.dashboard.mount import make_site
 from dibs.dashboard.source import DataSource
 from dibs.outcome import Dead
@@ -164,24 +164,6 @@ def test_hidden_arguments_are_nowhere(scene: Scene) -> None:
     assert (hidden.body, hidden.result) == (None, None)
 
 
-@pytest.mark.parametrize("host", ["evil.example", "evil.example:5555", "127.0.0.1.evil.example", ""])
-def test_a_name_that_somebody_pointed_here_is_refused(scene: Scene, host: str) -> None:
-    with visiting(scene, is_local=True) as client:
-        refused = client.get("/jobs", headers={"host": host})
-        let_in = client.get("/jobs", headers={"host": "localhost:5555"})
-
-    assert (refused.status_code, let_in.status_code) == (403, 200)
-
-
-@pytest.mark.parametrize(
-    ("host", "is_it"),
-    [("127.0.0.1", True), ("127.8.8.8:1", True), ("localhost:5555", True), ("[::1]:5555", True)]
-    + [(host, False) for host in ("10.0.0.1", "127.evil.example", "[::2]", "local host", "", "[", "0.0.0.0")],
-)
-def test_only_this_machine_is_loopback(host: str, is_it: bool) -> None:
-    assert is_loopback(host) is is_it
-
-
 def test_without_a_session_nothing_is_shown(scene: Scene) -> None:
     busy(scene)
 
@@ -265,9 +247,9 @@ def test_a_program_sends_the_token_as_its_bearer(scene: Scene) -> None:
 def test_a_session_that_was_made_up_does_not_let_in(session: str) -> None:
     access = Access(token=TOKEN)
 
-    assert access.admits(access.issue(), None)
-    assert not access.admits(session, None)
-    assert not Access(token=TOKEN + "!").admits(access.issue(), None)
+    assert access.read_session(access.issue())
+    assert not access.read_session(session)
+    assert not Access(token=TOKEN + "!").read_session(access.issue())
 
 
 @pytest.mark.parametrize("back", ["https://evil.example/", "//evil.example", "/nowhere", "javascript:1", "/\\evil"])

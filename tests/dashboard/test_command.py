@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import signal
 import socket
 from pathlib import Path
@@ -10,10 +9,9 @@ from pathlib import Path
 import httpx
 import pytest
 
-from dibs.cli.main import main
 from dibs.text.commands import install_command
 from tests.cli.conftest import Shell
-from tests.dashboard.serving import started
+from tests.dashboard.serving import opened, started
 
 TOKEN = "a token that is long enough"
 
@@ -27,11 +25,9 @@ def shell(tmp_path: Path) -> Shell:
 def test_it_serves_until_it_is_interrupted_though_a_page_is_open(shell: Shell) -> None:
     shell.make_dead("boom")
 
-    with started(shell) as (process, url):
-        page = httpx.get(f"{url}/dead", trust_env=False, timeout=60).text
-        with httpx.stream(
-            "GET", f"{url}/", headers={"accept": "text/event-stream"}, trust_env=False, timeout=60
-        ) as events:
+    with started(shell) as (process, link), opened(link) as client:
+        page = client.get("/dead").text
+        with client.stream("GET", "/", headers={"accept": "text/event-stream"}) as events:
             lines = events.iter_lines()
             assert next(line for line in lines if line.startswith("event:")) == "event: news"
             process.send_signal(signal.SIGINT)
@@ -45,11 +41,11 @@ def test_it_serves_until_it_is_interrupted_though_a_page_is_open(shell: Shell) -
 
 @pytest.mark.parametrize("app", ["", "tasks:app"])
 def test_it_waits_for_a_database_that_is_not_there_and_makes_none(shell: Shell, app: str) -> None:
-    with started(shell, *(["--app", app] if app else [])) as (_, url):
-        early = httpx.get(f"{url}/", trust_env=False, timeout=60)
+    with started(shell, *(["--app", app] if app else [])) as (_, link), opened(link) as client:
+        early = client.get("/")
         assert not (shell.directory / "queue.db").exists()
         shell.make_empty()
-        late = httpx.get(f"{url}/", trust_env=False, timeout=60)
+        late = client.get("/")
 
     assert (early.status_code, late.status_code) == (503, 200)
     assert "There is no database" in early.text
@@ -68,17 +64,6 @@ def test_a_port_that_is_taken_is_one_line(shell: Shell) -> None:
 @pytest.mark.parametrize("bind", ["5555", "localhost", "127.0.0.1:x", "127.0.0.1:99999", ":80"])
 def test_an_address_that_is_none_is_refused(shell: Shell, bind: str) -> None:
     assert "is not an address" in shell.refused("dashboard", "--bind", bind)
-
-
-@pytest.mark.parametrize("bind", ["0.0.0.0:0", "[::]:0", "192.0.2.1:0"])
-def test_an_address_that_others_reach_needs_a_token(tmp_path, monkeypatch, capsys, bind):
-    monkeypatch.setattr("dibs.dashboard.server._listen", lambda *_: pytest.fail("it listens"))
-
-    code = main(["dashboard", "--bind", bind, "--url", f"sqlite:///{tmp_path}/queue.db"])
-
-    out, err = capsys.readouterr()
-    assert (code, out) == (2, "")
-    assert re.fullmatch("dibs: .*needs a login.*\n", err)
 
 
 @pytest.mark.parametrize(

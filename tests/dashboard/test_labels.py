@@ -15,7 +15,7 @@ _ARE_ABOVE = """labels => labels.map(label =>
 
 def test_each_outcome_has_its_own_colour_and_releases_are_named_above_the_bars(browser):
     shop = Shop()
-    site = Site(shop, Access(), is_read_only=True, is_local=True, cookies=Cookies(), target=Target())
+    site = Site(shop, Access(), is_read_only=True, cookies=Cookies(), target=Target())
     with serving(site.app) as url, eye(browser) as tab:
         page = tab.open(url + "/?span=1h")
         for mode in MODES:

@@ -2,7 +2,7 @@
 
 import re
 import sys
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
 
 from dibs.cli.output import formatting
 from dibs.dashboard import wording
@@ -40,13 +40,14 @@ def test_the_dashboard_shows_a_job_and_stops_at_ctrl_c(project):
     # The registry of many Windows machines has this entry.
     project.write("served.py", "import mimetypes, tasks\nmimetypes.add_type('text/plain', '.js')\napp = tasks.app")
     server = project.start("dibs", "dashboard", "--app", "served:app", "--bind", "127.0.0.1:0", ready="Ctrl-C")
-    [address] = re.findall(r"http://(\S+)/", server.output)
+    [(address, link)] = re.findall(r"http://(\S+)(/\S+) shows", server.output)
+    browser = build_opener(ProxyHandler({}), HTTPCookieProcessor())
 
     def get(path):
-        with build_opener(ProxyHandler({})).open(f"http://{address}{path}", timeout=TIMEOUT) as response:
+        with browser.open(f"http://{address}{path}", timeout=TIMEOUT) as response:
             return response.headers.get_content_type(), response.read().decode()
 
-    assert "mail" in get("/")[1]
+    assert "mail" in get(link)[1]
     assert "hello" in get(f"/find?id={job}")[1]
     assert get("/static/dibs.js")[0] == "text/javascript"
     assert "is taken by another program" in project.run("dibs", "dashboard", "--bind", address, code=1)

@@ -27,9 +27,9 @@ DESCRIPTION = """\
 Serve the web dashboard, and Prometheus metrics at /metrics. This needs the
 "dashboard" extra.
 
-By default only this machine can connect. Any other --bind address requires a
-token, or a user and a password. Secrets are read from a file or the
-environment, because other users of the machine can see command lines.
+It prints a link that logs you in with a new token. For a login that survives a
+restart, give it a token, or a user and a password. Secrets are read from a file
+or the environment, because other users of the machine can see command lines.
 
 With --user-header, the audit records the name in that header. It counts only
 in a request with "Authorization: Bearer TOKEN", never with a login cookie. The
@@ -114,7 +114,7 @@ def _read_access(options: argparse.Namespace) -> Access:
     if options.user is None:
         if options.password is not None:
             raise BadOption("--password needs --user.")
-        if os.environ.get("DIBS_DASHBOARD_PASSWORD"):  # otherwise the dashboard would silently have no login
+        if os.environ.get("DIBS_DASHBOARD_PASSWORD"):
             raise BadOption("$DIBS_DASHBOARD_PASSWORD needs --user. Name the user, or unset the variable.")
     token = _read_secret(options.token, "DIBS_DASHBOARD_TOKEN") if options.user is None else None
     if options.user is not None and options.token is not None:

@@ -7,7 +7,8 @@
 Pages work without JavaScript. With it, server-sent events keep them up to date.
 
 Begin with `site.py`, which routes requests after `auth_middleware.py` has authenticated them. `source.py` queries the
-app, `pages/` prepares each page, `view.py` renders it, and `watch.py` keeps it live. `actions.py` has the buttons.
+app, `pages/` prepares each page, `view.py` renders it, and `watch.py` keeps it live. `actions.py` has the buttons,
+and `once.py` keeps them from acting twice. `marks.py` has the little state that a dashboard's processes share.
 """
 
 from __future__ import annotations

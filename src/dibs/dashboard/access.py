@@ -1,7 +1,8 @@
 """Access control: logins, sessions, and protection against forms from other sites.
 
-A session is a signed cookie, so every process with the same secret accepts it, also after a restart. A form
-carries the visitor's own random cookie, which no other site can read or set. The browser also reports its origin.
+A session is a signed cookie, so every process with the same secret accepts it, also after a restart, until a logout
+leaves its mark. A form carries the visitor's own random cookie, which no other site can read or set. The browser also
+reports its origin.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import time
 from collections.abc import Mapping
 from urllib.parse import urlsplit
 
+from dibs.dashboard.marks import Mark
 from dibs.errors import BadOption
 from dibs.text.escaping import trimmed
 
@@ -44,7 +46,7 @@ def _check_header(name: str, *, has_token: bool) -> None:
 
 
 class Access:
-    """The credentials of the dashboard. Without a secret, every client that can reach it has access.
+    """The credentials of the dashboard. Without a secret, the application that mounts it must check access.
 
     Args:
         token: a secret that lets in by itself.
@@ -81,10 +83,20 @@ class Access:
             _check_header(user_header, has_token=token is not None)
         self.user = user
         self.user_header = user_header and user_header.lower()
+        #: The token, if it is known only to this process and to the link that it prints.
+        self.link_token: str | None = None
         self._secret = secret
         login = f"{user or ''}\n{secret or ''}".encode("utf-8", "surrogatepass")
         # Slow on purpose: a stolen cookie must not allow guessing the password.
         self._key = hashlib.scrypt(login, salt=b"dibs dashboard", n=2**14, r=8, p=1) if self.is_guarded else b""
+
+    @classmethod
+    def with_link(cls) -> Access:
+        """Return credentials with a new random token."""
+        token = secrets.token_hex(24)
+        access = cls(token=token)
+        access.link_token = token
+        return access
 
     @property
     def is_guarded(self) -> bool:
@@ -102,21 +114,20 @@ class Access:
         body = f"{int(time.time()) + SESSION}.{secrets.token_hex(8)}"
         return f"{body}.{self._sign(body)}"
 
-    def admits(self, session: str | None, authorization: str | None) -> bool:
-        """Tell whether a request is authorized: by its cookie, or (for programs) by a bearer token."""
-        if not self.is_guarded:
-            return True
-        if (token := self._bearer(authorization)) is not None:
-            return self.knows("", token)
-        body, _, signature = (session or "").rpartition(".")
-        until = body.partition(".")[0]
-        return _equal(signature, self._sign(body)) and until.isdecimal() and int(until) > time.time()
+    def read_session(self, cookie: str | None) -> Mark | None:
+        """Return the mark that a logout leaves for this session. None if the session is forged or has expired."""
+        body, _, signature = (cookie or "").rpartition(".")
+        until, _, name = body.partition(".")
+        if self.is_guarded and _equal(signature, self._sign(body)) and int(until) > time.time():
+            return Mark((int(until) - SESSION) * 1000, name)
+        return None
 
     def has_token(self, authorization: str | None) -> bool:
         """Tell whether a request carries the token itself. Only then does its `user_header` count."""
-        return (token := self._bearer(authorization)) is not None and self.knows("", token)
+        return (token := self.bearer(authorization)) is not None and self.knows("", token)
 
-    def _bearer(self, authorization: str | None) -> str | None:
+    def bearer(self, authorization: str | None) -> str | None:
+        """Return the token that a program has sent, right or wrong."""
         if authorization is not None and self.user is None and authorization[:7].lower() == "bearer ":
             return authorization[7:].strip()
         return None
@@ -143,15 +154,6 @@ def refusal(headers: Mapping[str, str], visitor: str | None, token: str | None) 
     if not visitor or not _equal(token, visitor):
         return "Its token is out of date: the page is from an earlier session, or cookies are disabled."
     return None
-
-
-def is_loopback(host: str) -> bool:
-    """Tell whether a browser's `Host` header names this machine."""
-    try:
-        name = urlsplit(f"//{host}").hostname or ""
-    except ValueError:
-        return False
-    return name in {"localhost", "::1"} or (name.startswith("127.") and name.replace(".", "").isdecimal())
 
 
 def _equal(left: str, right: str) -> bool:

@@ -47,6 +47,8 @@ class Action(NamedTuple):
     subject: str = "queue"
     #: The message if nothing was changed, where it differs.
     if_none: str = ""
+    #: It has no confirmation, but a repetition could do more work.
+    counts_once: bool = False
 
 
 def _pause(source: DataSource, form: Form) -> int:
@@ -369,7 +371,7 @@ ACTIONS: Mapping[str, Action] = MappingProxyType(
             subject="which",
             if_none="Nothing was started: the jobs are no longer delayed.",
         ),
-        "replay": Action(_replay, "{n} replayed."),
+        "replay": Action(_replay, "{n} replayed.", counts_once=True),
         "drop": Action(_drop, "{n} dropped.", _ask_drop, "Drop permanently"),
         "replay-all": Action(_replay_all, "{n} replayed.", _ask_replay_all, "Replay", subject="error"),
         "drop-all": Action(_drop_all, "{n} dropped.", _all_fitting("drop"), "Drop permanently", subject="error"),
@@ -416,8 +418,11 @@ def carry_out(name: str, source: DataSource, form: Form) -> dict[str, object]:
     return did if others == 0 else did | {"others": others or "unknown"}
 
 
-def message_for(did: str | None, count: str | None, others: str | None) -> str | None:
+def message_for(did: str | None, count: str | None, others: str | None, again: str | None = None) -> str | None:
     """Return the message for a completed action, or None if the address names no action."""
+    if again:
+        first = message_for(did, count, others) or "The outcome is not known yet."
+        return f"{first} This form had already been sent, so nothing was repeated."
     if did is None or did not in ACTIONS:
         return None
     number = _read_count(count)

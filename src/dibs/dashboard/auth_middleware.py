@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Callable
+import zlib
+from collections.abc import Awaitable, Callable
 from urllib.parse import quote
 
 from starlette.datastructures import MutableHeaders
@@ -12,7 +13,9 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from dibs.dashboard.access import SESSION, Access, is_loopback
+from dibs.dashboard.access import SESSION, Access
+from dibs.dashboard.marks import Mark
+from dibs.errors import BrokerError
 
 #: Resources load only from this origin. Inline scripts and styles are blocked.
 _POLICY = (
@@ -27,8 +30,8 @@ _HEADERS = {
     "cross-origin-opener-policy": "same-origin",
     "cross-origin-resource-policy": "same-origin",
 }
-#: The login page and its assets need no authentication.
-_OPEN = ("/login", "/static/")
+#: These need no session. A logout must also work twice, and while the broker is down.
+_OPEN = ("/login", "/logout", "/static/")
 
 Refuse = Callable[[Request, int, str], Response]
 
@@ -36,7 +39,7 @@ Refuse = Callable[[Request, int, str], Response]
 class Cookies:
     """The two cookies: the session, and a random visitor token that forms send back.
 
-    Browsers share cookies between the ports of a host, so the cookie names include the port.
+    Browsers share cookies between the ports of a host, so a cookie's name depends on the dashboard's address.
     """
 
     def set_session(self, request: Request, response: Response, session: str) -> None:
@@ -86,12 +89,22 @@ class Cookies:
 class AuthMiddleware:
     """ASGI middleware that wraps the whole site."""
 
-    def __init__(self, app: ASGIApp, *, access: Access, cookies: Cookies, is_local: bool, refuse: Refuse) -> None:
+    def __init__(
+        self,
+        app: ASGIApp,
+        *,
+        access: Access,
+        cookies: Cookies,
+        has_ended: Callable[[Mark], Awaitable[bool]],
+        refuse: Refuse,
+        unavailable: Callable[[Request, str], Response],
+    ) -> None:
         self._app = app
         self._access = access
         self._cookies = cookies
-        self._is_local = is_local
+        self._has_ended = has_ended
         self._refuse = refuse
+        self._unavailable = unavailable
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Pass a request to the app, or reject it."""
@@ -115,28 +128,37 @@ class AuthMiddleware:
                     headers.append("set-cookie", cookie)
             await send(message)
 
-        stopped = self._stop(request, inner)
+        stopped = await self._stop(request, inner)
         if stopped is None:
             await self._app(scope, receive, answer)
         else:
             await stopped(scope, receive, answer)
 
-    def _stop(self, request: Request, inner: str) -> Response | None:
+    async def _stop(self, request: Request, inner: str) -> Response | None:
         """Return the response that rejects a request, or None if the request is allowed."""
-        # DNS rebinding: another site can point its name at this machine, so its visitors' browsers send requests
-        # here.
-        if self._is_local and not is_loopback(request.headers.get("host", "")):
-            return self._refuse(request, 403, "This dashboard only accepts requests for localhost.")
         if inner.startswith(_OPEN):
             return None
-        if self._access.admits(self._cookies.session(request), request.headers.get("authorization")):
-            return self._identify(request)
+        try:
+            if await self._admits(request):
+                return self._identify(request)
+        except BrokerError as error:
+            return self._unavailable(request, str(error))
         wants_page = request.method == "GET" and "text/html" in request.headers.get("accept", "")
         if not wants_page:
             return self._refuse(request, 401, "Log in first: your session is missing or has expired.")
         where = inner + (f"?{request.url.query}" if request.url.query else "")
         root = request.scope.get("root_path", "").rstrip("/")
         return RedirectResponse(f"{root}/login?back={quote(where, safe='/')}", 303)
+
+    async def _admits(self, request: Request) -> bool:
+        """Tell whether a request is authorized: by its cookie, or (for programs) by a bearer token."""
+        access, authorization = self._access, request.headers.get("authorization")
+        if not access.is_guarded:
+            return True
+        if access.bearer(authorization) is not None:
+            return access.has_token(authorization)
+        session = request.scope["dibs.session"] = access.read_session(self._cookies.session(request))
+        return session is not None and not await self._has_ended(session)
 
     def _identify(self, request: Request) -> Response | None:
         """Put an admitted user's verified name into the scope, or return the response that rejects the request."""
@@ -165,8 +187,9 @@ def _caching(inner: str, status: int) -> str:
 
 
 def _name(request: Request, kind: str) -> str:
-    server = request.scope.get("server")
-    return f"dibs-{kind}-{server[1] if server else 0}"
+    # Not the server's own port: two tunnels may both end at 5555, and a load balancer may spread over several ports.
+    address = f"{request.headers.get('host', '')}{_path(request)}"
+    return f"dibs-{kind}-{zlib.crc32(address.encode('utf-8', 'replace')):08x}"
 
 
 def _path(request: Request) -> str:

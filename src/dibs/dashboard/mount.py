@@ -63,7 +63,6 @@ def make_site(
     read_only: bool = False,
     hide_arguments: bool = False,
     polling: bool = False,
-    is_local: bool = False,
     target: Target | None = None,
 ) -> Site:
     """Return the site that serves the dashboard of `app`.
@@ -72,14 +71,12 @@ def make_site(
         app: whose queues are shown.
         access: the credentials that it requires.
         read_only, hide_arguments, polling: see `dashboard`.
-        is_local: answer only requests whose host is this machine.
         target: for the commands that pages suggest.
     """
     return Site(
         DataSource(app, hides_arguments=hide_arguments),
         access,
         is_read_only=read_only,
-        is_local=is_local,
         is_polling=polling,
         cookies=Cookies(),
         target=target or Target(),

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import uvicorn
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from dibs.dashboard.access import Access, is_loopback
+from dibs.dashboard.access import Access
 from dibs.dashboard.mount import make_site
 from dibs.dashboard.pages import PAGES
 from dibs.dashboard.suggestions import Target
@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 _CONNECTIONS = VIEWERS + 100
 #: Seconds that a request may take to finish at shutdown.
 _GRACE = 3
+#: Seconds after which a page opens a new stream, and so learns of a logout in another process.
+_STREAM_LIFETIME = 10.0
 
 
 class DashboardServer:
@@ -46,35 +48,29 @@ class DashboardServer:
     ) -> None:
         """Listen at once, so that a port that is in use fails before anything else starts.
 
+        If `access` has no secret, the dashboard gets a new token, and `address` is a link that logs in with it.
+
         Raises:
-            BadOption: the address would be open to the network without a login, or `root_path` is invalid.
+            BadOption: the host or `root_path` is invalid.
             OSError: the address cannot be bound.
         """
-        is_local = is_loopback(f"[{host}]" if ":" in host else host)
-        if not is_local and not access.is_guarded:
-            raise BadOption(
-                f"{host} is reachable from other machines, so the dashboard needs a login. Use --token FILE, or "
-                "--user NAME and --password FILE."
-            )
-        self._site = make_site(
-            app,
-            access,
-            read_only=read_only,
-            hide_arguments=hide_arguments,
-            is_local=is_local and not access.is_guarded,
-            target=target,
-        )
+        if not access.is_guarded:
+            access = Access.with_link()
+        self._site = make_site(app, access, read_only=read_only, hide_arguments=hide_arguments, target=target)
+        if access.link_token is None:
+            self._site.watch.stream_lifetime = _STREAM_LIFETIME
         self._app = below(root_path, self._site.app)
         self._socket = _listen(host, port)
         shown = f"[{host}]" if ":" in host else host
-        self.address = f"http://{shown}:{self._socket.getsockname()[1]}/"
+        login = f"login?token={access.link_token}" if access.link_token else ""
+        self.address = f"http://{shown}:{self._socket.getsockname()[1]}/{login}"
 
     def serve(self) -> None:
         """Answer requests until SIGINT or SIGTERM."""
         config = uvicorn.Config(
             self._app,
             ws="none",
-            access_log=False,  # addresses have job ids and the names of tasks in them
+            access_log=False,  # addresses contain job ids, the names of tasks, and the link's token
             log_level="error",  # a malformed request gets 400, and is not logged
             server_header=False,
             limit_concurrency=_CONNECTIONS,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime as dt
+import time
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -17,19 +18,21 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 
-from dibs.dashboard.access import Access, refusal
+from dibs.dashboard.access import SESSION, Access, refusal
 from dibs.dashboard.actions import ACTIONS, carry_out, message_for
 from dibs.dashboard.assets import serve_asset
 from dibs.dashboard.auth_middleware import AuthMiddleware, Cookies
 from dibs.dashboard.forms import Confirmation, Form
+from dibs.dashboard.marks import Mark, Marks
+from dibs.dashboard.once import AGAIN, act_once
 from dibs.dashboard.page import read_name, read_query
 from dibs.dashboard.pages import PAGES
 from dibs.dashboard.source import DataSource
 from dibs.dashboard.suggestions import Target
 from dibs.dashboard.view import FILTERED, PageView, Renderer, read_typed
-from dibs.dashboard.watch import Broadcaster, stream
+from dibs.dashboard.watch import Broadcaster, PageUpdate, encode_last, stream
 from dibs.dashboard.zones import ZONE_COOKIE, read_zone, showing
-from dibs.errors import BrokerError, DibsError, UsageError
+from dibs.errors import BrokerBusy, BrokerError, DibsError, UsageError
 from dibs.metrics.exposition import CONTENT_TYPE, render
 from dibs.metrics.families import QueueAges, of_queues, of_workers
 from dibs.metrics.limits import of_limits
@@ -51,9 +54,15 @@ _THREADS = 6
 #: The most addresses with a login attempt in progress.
 _MOST_LOGINS = 32
 #: The query parameters that report an action. They do not change the view.
-_DID = ("did", "n", "others")
+_DID = ("did", "n", "others", "again")
 #: The fields that the page of a question adds to its form.
-_NOT_KEPT = ("token", "sure", "number")
+_NOT_KEPT = ("token", "once", "sure", "number")
+#: Seconds between the looks of a repeated form for the outcome of the first.
+_OUTCOME_PERIOD = 0.1
+_UNSHARED_LOGOUT = (
+    "You are logged out, but the broker could not record it. A copy of your cookie may still work in another process "
+    "of the dashboard, or after its restart. To end all sessions, change the token or password."
+)
 #: The pages that have buttons for many jobs.
 _LISTS = ("/jobs", "/dead")
 _ERRORS = {400: "Bad request", 403: "Not allowed", 404: "Page not found", 405: "Method not allowed"}
@@ -68,7 +77,6 @@ class Site:
         access: Access,
         *,
         is_read_only: bool,
-        is_local: bool,
         cookies: Cookies,
         target: Target,
         is_polling: bool = False,
@@ -78,6 +86,7 @@ class Site:
         self._is_read_only = is_read_only
         self._is_polling = is_polling
         self._cookies = cookies
+        self._logouts, self._sent_forms = Marks(source), Marks(source)
         self._ages = QueueAges(now_ms())
         self._renderer = Renderer(source, is_read_only=is_read_only, has_login=access.is_guarded, target=target)
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="dibs-dashboard")
@@ -96,7 +105,14 @@ class Site:
                 Mount("/static", routes=[Route("/{name}", serve_asset, methods=["GET"])]),
             ],
             middleware=[
-                Middleware(AuthMiddleware, access=access, cookies=cookies, is_local=is_local, refuse=self._refuse)
+                Middleware(
+                    AuthMiddleware,
+                    access=access,
+                    cookies=cookies,
+                    has_ended=self._has_ended,
+                    refuse=self._error,
+                    unavailable=self._unavailable,
+                )
             ],
             exception_handlers={
                 HTTPException: self._on_http_error,
@@ -111,11 +127,11 @@ class Site:
     async def _page(self, request: Request) -> Response:
         pairs = [pair for pair in request.query_params.multi_items() if pair[0] not in _DID]
         path = _inner_path(request)
-        if "text/event-stream" in request.headers.get("accept", ""):
+        if _wants_events(request):
             view = _view(request, path, pairs)
             if self._is_polling:
                 return Response(await self.watch.poll_once(view), media_type="text/event-stream")
-            return self._stream(view)
+            return self._stream(request, view)
         try:
             return await self._show_page(request, _view(request, path, pairs))
         except UsageError as error:
@@ -138,11 +154,13 @@ class Site:
             why = self._source.why_late(_TIMEOUT)
         return HTMLResponse(self._renderer.page_without(view, why, **more), 503)
 
-    def _stream(self, view: PageView) -> Response:
+    def _stream(self, request: Request, view: PageView) -> Response:
         if self.watch.is_full:
             raise HTTPException(503, "Too many pages are open. Close some.")
         headers = {"x-accel-buffering": "no"}  # nginx would keep events back
-        return StreamingResponse(stream(self.watch, view), media_type="text/event-stream", headers=headers)
+        session = request.scope.get("dibs.session")
+        events = stream(self.watch, view, lambda: session is not None and self._is_over(session))
+        return StreamingResponse(events, media_type="text/event-stream", headers=headers)
 
     async def _find(self, request: Request) -> Response:
         """Redirect to the job with this id, or to the jobs with these tags or arguments, or of this task."""
@@ -182,10 +200,10 @@ class Site:
         ]
         return Response(render(families), media_type=CONTENT_TYPE)
 
-    async def _if_available(self, call: Callable[[], Any]) -> Any:
-        """Return None if a call fails or is slow, so that the other metrics are still served."""
+    async def _if_available(self, call: Callable[[], Any], seconds: float = _SCRAPE_TIMEOUT) -> Any:
+        """Return None if a call fails or is slow, so that the request still gets an answer."""
         try:
-            return await asyncio.wait_for(self._in_thread(call), _SCRAPE_TIMEOUT)
+            return await asyncio.wait_for(self._in_thread(call), seconds)
         except TimeoutError, BrokerError:
             return None
 
@@ -216,11 +234,23 @@ class Site:
         in_zone = showing(_zone(request))
         origin = request.client.host if request.client else None
         actor = acting("dashboard", user=request.scope.get("dibs.user"), origin=origin)
-        did = await self._in_thread(actor(in_zone(lambda: carry_out(name, self._source, form))))
+        act = actor(in_zone(lambda: urlencode(carry_out(name, self._source, form))))
+        if "once" in form.fields and (ACTIONS[name].question or ACTIONS[name].counts_once):
+            did = await self._act_once(form, act)
+        else:
+            did = await self._in_thread(act)
         self._source.forget()
         back = _back(form)
-        more = urlencode(did)
-        return RedirectResponse(f"{_root(request)}{back}{'&' if '?' in back else '?'}{more}", 303)
+        return RedirectResponse(f"{_root(request)}{back}{'&' if '?' in back else '?'}{did}", 303)
+
+    async def _act_once(self, form: Form, act: Callable[[], str]) -> str:
+        """Return the outcome of a form. After a double click, the browser shows only the answer to the second."""
+        deadline = time.monotonic() + _TIMEOUT
+        while (did := await self._in_thread(partial(act_once, self._sent_forms, form, act))) is None:
+            if time.monotonic() > deadline:
+                return AGAIN
+            await asyncio.sleep(_OUTCOME_PERIOD)
+        return str(did)
 
     async def _show_stack(self, request: Request, form: Form, job_id: str) -> Response:
         """Ask a worker for a job's stack. It is an action, because it makes the worker do something."""
@@ -278,7 +308,16 @@ class Site:
     # Logging in
 
     async def _show_login(self, request: Request) -> Response:
-        return self._login_page(request, None)
+        if (token := request.query_params.get("token")) is None:
+            return self._login_page(request, None)
+        # A redirect takes the token out of the address bar, also a wrong one. Only the link's token counts here: a
+        # lasting one must not be put into addresses, which proxies log.
+        response = RedirectResponse(f"{_root(request)}/", 303)
+        if self._access.link_token and self._access.knows("", token):
+            session = self._access.read_session(self._cookies.session(request))
+            if session is None or self._is_over(session):  # a logout could not end a session that was replaced
+                self._cookies.set_session(request, response, self._access.issue())
+        return response
 
     async def _log_in(self, request: Request) -> Response:
         form = await self._read_form(request)
@@ -301,15 +340,39 @@ class Site:
 
     async def _log_out(self, request: Request) -> Response:
         await self._read_form(request)
-        response = RedirectResponse(f"{_root(request)}/login", 303)
+        response: Response = RedirectResponse(f"{_root(request)}/login", 303)
+        session = self._access.read_session(self._cookies.session(request))
+        if session is not None and not await self._end(session):
+            response = self._login_page(request, _UNSHARED_LOGOUT)
         self._cookies.drop_session(request, response)
         return response
+
+    async def _end(self, session: Mark) -> bool:
+        """End a session, and tell whether that holds in every process that would accept it."""
+        self._logouts.remember(session, "ended")
+        if self._access.link_token:  # no other process knows that token
+            return True
+        return bool(await self._if_available(partial(self._logouts.put, session, "ended"), _TIMEOUT))
+
+    def _is_over(self, session: Mark) -> bool:
+        """Tell whether a session has expired, or was ended in this process."""
+        return self._logouts.is_known(session) or time.time() > session.at / 1000 + SESSION
+
+    async def _has_ended(self, session: Mark) -> bool:
+        """Tell whether any process has ended a session. Raises `BrokerError` if that is unknown."""
+        if (is_over := self._is_over(session)) or self._access.link_token:
+            return is_over
+        try:
+            return await asyncio.wait_for(self._in_thread(partial(self._logouts.get, session)), _TIMEOUT) is not None
+        except TimeoutError:
+            raise BrokerBusy(self._source.why_late(_TIMEOUT)) from None
 
     def _login_page(self, request: Request, wrong: str | None, status: int = 200) -> Response:
         html = self._renderer.message(
             "login.html",
             _root(request),
             wrong=wrong,
+            has_link=self._access.link_token is not None,
             asks_user=self._access.user is not None,
             back=_checked(request.query_params.get("back", "/")),
             token=self._cookies.visitor(request),
@@ -337,8 +400,17 @@ class Site:
         except DibsError, TimeoutError:
             raise error from None
 
-    def _refuse(self, request: Request, status: int, text: str) -> Response:
-        return self._error(request, status, text)
+    def _unavailable(self, request: Request, why: str) -> Response:
+        """Answer a session that cannot be checked, without any data. An open page keeps trying."""
+        path = _inner_path(request)
+        if path not in PAGES:
+            return self._error(request, 503, why)
+        if _wants_events(request):
+            return Response(encode_last(PageUpdate(gone=why)), media_type="text/event-stream")
+        view = PageView(path, read_typed(PAGES[path].query, request.query_params.multi_items()), _root(request))
+        return HTMLResponse(
+            self._renderer.page_without(view, why, token=self._cookies.visitor(request), did=None), 503
+        )
 
     async def _on_http_error(self, request: Request, error: Exception) -> Response:
         assert isinstance(error, HTTPException)
@@ -366,6 +438,10 @@ class Site:
 
 def _view(request: Request, path: str, pairs: Iterable[tuple[str, str]]) -> PageView:
     return PageView(path, read_query(PAGES[path].query, pairs), _root(request), _zone(request))
+
+
+def _wants_events(request: Request) -> bool:
+    return "text/event-stream" in request.headers.get("accept", "")
 
 
 def _root(request: Request) -> str:

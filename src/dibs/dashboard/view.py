@@ -17,6 +17,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 
 from dibs.dashboard.assets import fingerprint_assets
 from dibs.dashboard.filters import Filters
+from dibs.dashboard.once import new_field
 from dibs.dashboard.page import PRESETS, BadRange, PageSpec, Query, Shown
 from dibs.dashboard.pages import PAGES
 from dibs.dashboard.pages.jobs import AGES
@@ -71,6 +72,7 @@ class Renderer:
             "target": target,
             "stamp": fingerprint_assets(),
         }
+        self._environment.globals["once"] = new_field
         self._environment.globals["presets"] = list(PRESETS)
         self._environment.globals["parts"] = self._environment.get_template("parts.html").module
         self._environment.globals["counts"] = self._environment.get_template("counts.html").module

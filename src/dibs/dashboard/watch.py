@@ -141,7 +141,7 @@ class Broadcaster:
             update = PageUpdate(gone=str(error))
         except TimeoutError:
             update = PageUpdate(gone=self._why_late(_SILENCE))
-        return encode(update) + b"event: poll\ndata: 2000\n\n"
+        return encode_last(update)
 
     async def _finish_rendering(self, screen: _Screen) -> None:
         """Wait until the rendering ends or is late. The next stream may reach a process that starts from zero."""
@@ -220,12 +220,24 @@ def encode(news: PageUpdate | None) -> bytes:
     return b"event: news\ndata: " + msgspec.json.encode(data) + b"\n\n"
 
 
-async def stream(watch: Broadcaster, view: PageView) -> AsyncIterator[bytes]:
-    """Yield a view's events until the viewer leaves. A stream with a lifetime ends by asking for the next one."""
+def encode_last(news: PageUpdate) -> bytes:
+    """Return an update, and the event that tells the page to ask again."""
+    return encode(news) + b"event: poll\ndata: 2000\n\n"
+
+
+async def stream(
+    watch: Broadcaster, view: PageView, is_over: Callable[[], bool] = lambda: False
+) -> AsyncIterator[bytes]:
+    """Yield a view's events until the viewer leaves or its session `is_over`.
+
+    A stream with a lifetime ends by asking for the next one.
+    """
     yield b"retry: 1000\n\n"
     follow = watch.follow(view)
     async with contextlib.aclosing(follow):
         async for news in follow:
+            if is_over():
+                return
             yield encode(news)
     if watch.stream_lifetime < math.inf:
         yield b"event: poll\ndata: 0\n\n"

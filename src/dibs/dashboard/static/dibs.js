@@ -81,9 +81,7 @@
 
   function withoutSaid(search) {
     const fields = new URLSearchParams(search);
-    fields.delete("did");
-    fields.delete("n");
-    fields.delete("others");
+    for (const name of ["did", "n", "others", "again"]) fields.delete(name);
     return fields.size ? "?" + fields : "";
   }
 
