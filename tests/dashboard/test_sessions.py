@@ -1,6 +1,7 @@
 """How a session begins with the printed link, and how a logout ends it in every process."""
 
 import signal
+from contextlib import closing
 
 import httpx
 import pytest
@@ -123,6 +124,17 @@ def test_a_logout_ends_one_session_in_every_process(shared_world):
             for process in (client, other, restarted):
                 assert [process.get("/queues", headers=each).status_code for each in (stays, leaves)] == [200, 401]
         assert (before, answers, app.control.audit()) == (200, [303, 303], [])
+
+
+def test_a_command_without_an_app_shows_no_mark_in_the_audit(tmp_path):
+    shell = Shell(tmp_path)
+    shell.make_empty()
+
+    with closing(shell.open()) as app, client_of(app, token=TOKEN) as client:
+        log_in(client)
+        assert log_out(client).status_code == 303
+
+    assert "mark" not in shell.ok("audit", "--json").out
 
 
 def test_a_logout_that_the_broker_refuses_holds_in_its_process_and_says_so(scene, monkeypatch):
