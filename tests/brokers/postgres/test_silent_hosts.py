@@ -54,7 +54,7 @@ def logins(monkeypatch):
     begun, start = [], login.Login.__init__
 
     def record(self, parameters, timeout):
-        begun.append(dict(each.split("=", 1) for each in parameters.split()))
+        begun.append({name: str(value) for name, value in parameters.items()})
         start(self, parameters, timeout)
 
     monkeypatch.setattr(login.Login, "__init__", record)
