@@ -37,7 +37,6 @@ from dibs.model import codec
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.deaths import DeadJob, DeathHandler
-from dibs.model.key_headers import KeyHeaders
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name
@@ -228,7 +227,7 @@ class Dibs:
             state.gating.add(task.name, rule.limits, is_unique=is_unique, is_fair=is_fair)
         state.private_tasks.declare(task.name, is_private=bool(task.options.private))
         task._in_thread = self._in_any_thread  # noqa: SLF001
-        task._key_headers = KeyHeaders(self._hooks.headers, rule.unique_headers if rule else ())  # noqa: SLF001
+        task._declared_headers = self._hooks.headers  # noqa: SLF001
         state.tasks[task.name] = task
         state.origins.record()
         if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task

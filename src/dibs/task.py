@@ -27,7 +27,6 @@ from dibs.model.headers import (
     TAGS_OFF,
     TIMEOUT,
 )
-from dibs.model.key_headers import KeyHeaders
 from dibs.model.keyring import KEYRING
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
@@ -41,6 +40,7 @@ if TYPE_CHECKING:
     from dibs.flows.inputs import After
     from dibs.functions.keys import KeyRule
     from dibs.functions.signature import Selector, Signature
+    from dibs.model.key_headers import KeyHeaders
 else:
     Selector = lazy_type("dibs.functions.signature", "Selector")
     Signature = lazy_type("dibs.functions.signature", "Signature")
@@ -95,8 +95,8 @@ class Task(Generic[P, C, R]):
         self._namespace = namespace
         #: None if the task is not unique, limited or fair.
         self._key_rule: KeyRule | None = None
-        #: The app adds its declarations, also later ones.
-        self._key_headers = KeyHeaders()
+        #: The app replaces it with its own dict of `app.header`, which also gets later declarations.
+        self._declared_headers: dict[str, bool] = {}
         #: `tags=`, `unique=`, `limit=` and `fair=` as they were given. A stored schedule uses them to detect a
         #: change.
         self._selections: tuple[Sequence[str | Header], object, object, object] = ((), None, None, None)
@@ -304,6 +304,12 @@ class Task(Generic[P, C, R]):
             namespace=self._namespace, task=self.name, signature=self.signature, is_private=self.options.private
         )
         return rule.with_options(unique, limit, fair)
+
+    @functools.cached_property
+    def _key_headers(self) -> KeyHeaders:
+        from dibs.model.key_headers import KeyHeaders  # noqa: PLC0415 -- only gated tasks need it
+
+        return KeyHeaders(self._declared_headers, self._key_rule.headers.named if self._key_rule else ())
 
     def _message(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message | None:
         """Return the message of a call, or None if the call waits for others."""

@@ -11,7 +11,7 @@
   ungated jobs and go first. `Released` keeps a job's place. A retry or a replay counts as new.
 - Only `send` merges a call. Its target is the key's unexpired waiting job that is due first, or with `skips` a
   running one. The waiting job then also waits in the call's queue, and moves there if a consumer of it takes the job.
-  `dibs.model.merging` has the rules for the job's times, for follow-ups and for headers that differ.
+  `dibs.model.merging` has the rules for the job's times and for follow-ups.
 - A waiting job is "ready" if it is due and otherwise "delayed": in counts, in the ledger and for `purge`.
 - A limit's terms are those of the live consumer that declared it last, else the job's own. A number or a rate that
   is set by hand replaces that one term.

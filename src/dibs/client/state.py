@@ -18,7 +18,6 @@ from dibs.client.gating import Gating
 from dibs.client.queues import Queues
 from dibs.functions.listener import Listener
 from dibs.functions.module import Origins
-from dibs.model.key_headers import KeyHeaders
 from dibs.model.message import Message
 from dibs.model.names import warn_if_too_long
 from dibs.model.privacy import PrivateTasks
@@ -26,6 +25,7 @@ from dibs.process.threads import in_thread, in_timed_thread
 
 if TYPE_CHECKING:
     from dibs.client.deferred import FrameworkTransactions
+    from dibs.model.key_headers import KeyHeaders
     from dibs.schedules.records import Definition
 
 
@@ -106,10 +106,17 @@ class AppState:
     def finish_key(self, call: Message, *, may_refuse: bool = True) -> Message:
         """Return a call with the app's headers in its unique key, or raise `BadOption` for an undeclared one."""
         task = self.tasks.get(call.task or "")
-        rule: KeyHeaders = KeyHeaders(self.hooks.headers) if task is None else task._key_headers  # noqa: SLF001
+        rule: KeyHeaders = self._app_headers if task is None else task._key_headers  # noqa: SLF001
         if may_refuse:
             rule.check(call)
         return rule.apply_to(call)
+
+    @functools.cached_property
+    def _app_headers(self) -> KeyHeaders:
+        """For a call that another app has prepared."""
+        from dibs.model.key_headers import KeyHeaders  # noqa: PLC0415 -- only gated tasks need it
+
+        return KeyHeaders(self.hooks.headers)
 
     def declared_broker(self, namespace: str) -> Broker:
         """Return the broker, after declaring the queues that are new."""

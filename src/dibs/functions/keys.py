@@ -16,6 +16,7 @@ from dibs.functions.signature import Selector, Signature
 from dibs.header import Header, name_of
 from dibs.limit import Limit, Sources, Unique, check_limits, check_names, cost_of
 from dibs.model import codec
+from dibs.model.key_headers import KeyHeaders
 from dibs.model.key_names import KeyNames, may_name
 from dibs.model.keys import MAX_KEY_BYTES, MAX_RUNNING, Keys, Terms, with_keys
 from dibs.model.message import Message
@@ -45,8 +46,8 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     cost: CostRule | None = None
     select_fair: Selector | None = None
     names: KeyNames = KeyNames()
-    #: The headers that `unique=` names.
-    unique_headers: tuple[str, ...] = ()
+    #: Without the app's declarations.
+    headers: KeyHeaders = KeyHeaders()
     unique_covers: bool = True
     #: A limit with only a rate has nothing to keep.
     limit_covers: bool = False
@@ -66,8 +67,8 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             sources = self.signature._signature.parameters if names is None else names  # noqa: SLF001
             if names is None:
                 self.signature._forbid_secrets("unique", self.signature._signature.parameters)  # noqa: SLF001
-            headers = tuple(name_of(each) for each in sources if isinstance(each, Header))
-            rule = replace(rule, names=KeyNames(tuple(map(name_of, sources))), unique_headers=headers)
+            headers = KeyHeaders(named=tuple(name_of(each) for each in sources if isinstance(each, Header)))
+            rule = replace(rule, names=KeyNames(tuple(map(name_of, sources))), headers=headers)
         if limit is not None:
             first, *others = check_limits(limit)
             rule = replace(rule._with_limit(first), more=tuple(map(self._with_limit, others)))  # noqa: SLF001
