@@ -330,6 +330,9 @@ class Dibs:
 
     def on_stop[F: Callable[..., Any]](self, hook: F) -> F:
         """Run `hook`, sync or `async`, in each executor after its last job. A killed executor does not run it."""
+        from dibs.execution.lifespan import check_call  # noqa: PLC0415 -- keeps `import dibs` light
+
+        check_call(hook, "on_stop")
         self._hooks.on_stop.append(self._accept_hook(hook))
         return hook
 
@@ -373,7 +376,8 @@ class Dibs:
         thread, with the caller's context variables.
 
         Raises:
-            BadTask: the hook is `async`, or takes neither one argument nor two.
+            BadTask: the hook is `async`, or takes neither one argument nor two. An enqueue raises it if the hook
+                returns other headers.
         """
         from dibs.execution.lifespan import as_enqueue_hook  # noqa: PLC0415 -- keeps `import dibs` light
 

@@ -314,13 +314,25 @@ def test_a_module_whose_import_failed_is_imported_again(tmp_path, monkeypatch):
     assert ("ZeroDivisionError" in retry.message.error, done) == (True, Done(b"3"))
 
 
-def test_headers_that_a_hook_returns_instead_of_setting_get_a_warning(app):
+def test_headers_that_a_hook_returns_instead_of_setting_are_refused(app):
     work = app.task(name="work")(lambda: None)
     app.on_enqueue(lambda headers: headers.setdefault("context", {"user": 7}))
+    app.on_enqueue(lambda headers: headers.setdefault("secret", {"token": 1}))
+    app.on_enqueue(lambda headers: headers.pop("secret"))
     app.on_enqueue(lambda headers: headers)
     assert work.enqueue().info().headers == {"context": {"user": 7}}
 
     app.on_enqueue(lambda headers: {**headers, "tenant": "acme"})
 
-    with pytest.warns(UserWarning, match="returned a dict, which is ignored"):
+    with pytest.raises(BadTask, match="returned a dict, which has no effect"):
         work.enqueue()
+
+
+@pytest.mark.parametrize("kind", ["on_stop", "on_enqueue"])
+def test_a_context_manager_that_would_never_be_entered_is_refused(app, kind):
+    @contextmanager
+    def hook(*_):
+        yield
+
+    with pytest.raises(BadTask, match=f"The {kind} hook .* has a yield"):
+        getattr(app, kind)(hook)

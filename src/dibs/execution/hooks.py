@@ -11,13 +11,12 @@ from msgspec.structs import replace
 from dibs.brokers.contract import Merged
 from dibs.client.enqueuer import Send
 from dibs.current import CurrentJob, arguments_of
-from dibs.errors import BadArguments
+from dibs.errors import BadArguments, BadTask
 from dibs.model import codec
 from dibs.model.deaths import DeathHandler
 from dibs.model.headers import user_headers
 from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
-from dibs.text import notices
 
 if TYPE_CHECKING:
     from dibs.functions.signature import Signature
@@ -144,6 +143,7 @@ class Hooks:
         given = {**inherited, **message.headers} if inherited else message.headers
         headers = codec.decode(codec.encode(user_headers(given))) if given else {}
         for hook in self.on_enqueue:
+            before = [*headers.values()]
             try:
                 if isinstance(hook, TakesCall):
                     result = hook.func(headers, JobCall(message, None if task is None else task.signature))
@@ -152,10 +152,12 @@ class Hooks:
             except Exception as error:
                 blame(error, "on_enqueue", hook)
                 raise
-            if isinstance(result, dict) and not any(result is each for each in (headers, *headers.values())):
-                notices.warn(
-                    f"The on_enqueue hook {name_of(hook)} returned a dict, which is ignored. Change its argument "
-                    'instead, as in headers["tenant"] = "acme".'
+            # A lambda with `pop` or `setdefault` returns a header's value. Any other dict is ambiguous.
+            is_new = isinstance(result, Mapping) and result != headers
+            if is_new and not any(result is each for each in (*before, *headers.values())):
+                raise BadTask(
+                    f"The on_enqueue hook {name_of(hook)} returned a dict, which has no effect. Change its argument "
+                    'instead, as in headers["tenant"] = "acme", and return nothing.'
                 )
             try:
                 headers = codec.copy_job_headers(headers)

@@ -69,9 +69,23 @@ class Lifespan:
 
 def as_enqueue_hook(hook: Callable[..., Any]) -> Callable[..., Any] | TakesCall:
     """Check an `on_enqueue` hook. It gets the call only if it cannot be called without it."""
+    check_call(hook, "on_enqueue")
     takes_call = callable(hook) and not _takes(hook, 1) and _takes(hook, 2)
     check_hook(hook, argument="the headers. It may also require a second: the JobCall", count=1 + takes_call)
     return TakesCall(hook) if takes_call else hook
+
+
+def check_call(hook: Callable[..., Any], kind: str) -> None:
+    """Raise `BadTask` if a hook whose result is never entered has a `yield`, as below `@contextmanager`."""
+    if callable(hook) and _is_generator(inspect.unwrap(hook)):
+        raise BadTask(
+            f"The {kind} hook {name_of(hook)} has a yield, so calling it does not run its body. Remove the yield. "
+            "Only on_start and around take a context manager."
+        )
+
+
+def _is_generator(function: object) -> bool:
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
 
 
 def check_hook(hook: Callable[..., Any], *, argument: str = "", count: int = 1) -> None:
@@ -86,7 +100,7 @@ def check_hook(hook: Callable[..., Any], *, argument: str = "", count: int = 1) 
         )
     if argument and not _takes(hook, count):
         raise BadTask(f"The hook {name} must take one argument: {argument}.")
-    if inspect.isgeneratorfunction(hook) or inspect.isasyncgenfunction(hook):
+    if _is_generator(hook):
         raise BadTask(
             f"{name} is a generator: calling it does not run its body. Decorate it with @contextmanager or "
             "@asynccontextmanager."
