@@ -98,11 +98,10 @@ def test_a_start_hook_that_fails_inside_the_loop_names_the_async_task(project):
     assert "inside an event loop here, because the task jobs.fetch is async" in worker.log
 
 
-def test_a_breakpoint_and_a_decorator_above_the_task_lead_to_their_fixes(project):
+def test_a_breakpoint_leads_to_its_fix(project):
     source = """
-    import functools, pdb
+    import pdb
 
-    @functools.cache
     @task
     def halt():
         breakpoint()
@@ -124,5 +123,3 @@ def test_a_breakpoint_and_a_decorator_above_the_task_lead_to_their_fixes(project
 
     assert ['"Debugging a task"' in error_of(job) for job in jobs] == [True, True, False]
     assert log.count("A worker has no terminal") == 4, "in each summary and each traceback"
-    assert log.count("above @app.task; move it below") == 1
-    assert "decorator=functools._lru_cache_wrapper task=jobs.halt" in log

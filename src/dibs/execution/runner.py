@@ -80,7 +80,7 @@ class Runner:
         self.private_tasks = private_tasks
         #: The tasks whose modules are completely imported.
         self._loaded = {name: (task, DecoratedBody.of(task.function)) for name, task in tasks.items()}
-        #: Called with each task that is loaded later.
+        #: Called with each task that is loaded later. If it raises, the task's jobs fail.
         self.on_load: Callable[[AnyTask], None] = lambda _: None
         #: Returns the cause and the fix for the name of an unknown task, or "".
         self.advise_unknown: Callable[[str], str] = lambda name: advise_other_import(name, list(tasks))
@@ -223,8 +223,8 @@ class Runner:
                 return None
             task.signature.resolve()
             if task.name not in self._loaded:
-                self._loaded[task.name] = task, DecoratedBody.of(task.function)
                 self.on_load(task)
+                self._loaded[task.name] = task, DecoratedBody.of(task.function)
             return self._loaded[task.name]
 
     def _find(self, name: str) -> AnyTask | None:
