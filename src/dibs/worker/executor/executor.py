@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import inspect
 import os
 import sys
 import threading
@@ -17,7 +16,7 @@ from dibs.app import Dibs, hooks_of, make_runner
 from dibs.brokers.url import scheme_of
 from dibs.client.state import state_of
 from dibs.current import RUNS_HERE
-from dibs.errors import SecretError
+from dibs.errors import BadTask, SecretError
 from dibs.execution.earlier_steps import StepHost
 from dibs.execution.hooks import name_of
 from dibs.execution.lifespan import Lifespan
@@ -25,14 +24,13 @@ from dibs.execution.outcome_log import has_handlers
 from dibs.execution.retries import judge_timeout
 from dibs.execution.run import Call
 from dibs.execution.thread_contexts import stop_inheritance
-from dibs.functions.decorators import name_decorator
 from dibs.model.keyring import KEYRING
 from dibs.model.options import Policy
 from dibs.operations.schedule_catalog import describe_late
 from dibs.outcome import Done, JobInterrupted, Outcome, Reason, clip_error
 from dibs.system import inspection
 from dibs.system.blocking import has_green_threads
-from dibs.task import AnyTask, Task
+from dibs.task import AnyTask
 from dibs.worker.executor import stacks
 from dibs.worker.executor.greenlets import find_gevent, start_new_thread
 from dibs.worker.executor.importing import absolute_url
@@ -47,6 +45,7 @@ from dibs.worker.executor.runs.leftovers import Leftovers, must_wait
 from dibs.worker.executor.runs.progress import ProgressSender
 from dibs.worker.executor.runs.run_wrapper import FunctionWatch, Interrupter
 from dibs.worker.executor.runs.start_marks import StartWait
+from dibs.worker.executor.wrappers import explain_skipped, find_skipped
 from dibs.worker.frames import (
     Ready,
     Revise,
@@ -64,7 +63,6 @@ _GREEN_THREADS = (
     "A library such as eventlet has replaced Python's threads, so all slots but one would hang. "
     "Start the worker with -c 1, or use gevent."
 )
-_ABOVE = "jobs skip a decorator that stands above @app.task; move it below decorator=%s task=%s"
 
 
 def _check_secret_keys(app: Dibs) -> str:
@@ -75,14 +73,6 @@ def _check_secret_keys(app: Dibs) -> str:
     except SecretError as error:
         return str(error) if task is None else f"Task {task.name} has a Secret. {error}"
     return ""
-
-
-def _find_wrapper_above(task: AnyTask) -> object:
-    """Return the wrapper that has taken the place of a task in its module, or None."""
-    found = getattr(sys.modules.get(task.__module__), "__dict__", {}).get(getattr(task, "__qualname__", ""))
-    if not callable(found) or isinstance(found, Task):
-        return None
-    return found if inspect.unwrap(found, stop=lambda inner: inner is task) is task else None
 
 
 def _hide_interruptions(gevent: Any) -> None:
@@ -144,7 +134,7 @@ class Executor:
             self.link.send(StartFailed(clip_error(f"An on_start hook failed.\n{traceback.format_exc()}")))
             sys.exit(1)
         after_hooks()
-        if problem := _check_secret_keys(app):  # after the hooks, which may fetch the keys
+        if problem := _check_secret_keys(app) or find_skipped(app):  # the hooks may fetch keys and import tasks
             self.link.send(StartFailed(problem))
             sys.exit(1)
         if has_green_threads():
@@ -196,6 +186,8 @@ class Executor:
         )
 
     def _on_load(self, task: AnyTask) -> None:
+        if problem := explain_skipped(task):
+            raise BadTask(problem)
         self._own_code.add(task.__module__)
         self.link.send(TasksLoaded({task.name: describe_late(task)}, state_of(self._app).gating.extended_limits))
         self._check_task(task)
@@ -203,8 +195,6 @@ class Executor:
     def _check_task(self, task: AnyTask) -> None:
         for found in task.signature.find_bad_annotations():
             self.link.warn("%s %s %s", *found)
-        if (wrapper := _find_wrapper_above(task)) is not None:
-            self.link.warn(_ABOVE, name_decorator(wrapper), task.name)
 
     def _on_reconcile(self, context: Context, frame: Revise | Superseded) -> None:
         if isinstance(frame, Superseded):
