@@ -143,7 +143,9 @@ class Shop:
         return self.app.control.queues, []
 
     def schedule(self):
-        return functools.partial(self.app.schedules.put, "nightly", Cron("0 3 * * *"), self.plain.prepare()), []
+        return functools.partial(
+            self.app.schedules.put, "nightly", Cron("0 3 * * *", zone="UTC"), self.plain.prepare()
+        ), []
 
     def first_use(self):
         self.app.close()
