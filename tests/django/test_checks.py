@@ -11,23 +11,19 @@ SCHEDULED = """
 """
 
 
-def test_schedules_that_a_worker_does_not_import_are_refused(project):
+def test_schedules_that_a_worker_does_not_import_get_a_warning(project):
     for name in ("jobs", "views", "parts/nightly", "test_jobs"):
         project.append(f"shop/{name}.py", SCHEDULED)
-    project.append("mysite/reports.py", SCHEDULED.replace("(schedule=Every(days=1))", ""))
-    project.append("mysite/reports.py", "app.schedules.declare('reporting', Every(days=1), clean.prepare())")
+    project.append("mysite/reports.py", "from dibs.django import app\napp.schedules.declare('a', RULE, CALL)")
     project.append("mysite/urls.py", "import shop.views")
     project.shell("from shop.jobs import clean\nclean.enqueue()")
 
-    for words in (["check"], ["dibs", "worker", "-p", "1", "--burst"]):
-        advice = re.findall(r"add this line to one: (.*)", project.manage(*words, code=1))
-        assert sorted(advice) == ["import mysite.reports", "import shop.jobs", "import shop.parts.nightly"]
-    log = project.manage("dibs", "worker", "-p", "1", "--burst", "--skip-checks")
-    assert re.findall(r"schedule does not tick.* task=(\S+)", log) == ["shop.jobs.clean"]
+    checked, log = project.manage("check"), project.manage("dibs", "worker", "-p", "1", "--burst")
 
-    project.append("shop/tasks.py", "\n".join(advice))
-    assert "reporting" in project.manage("dibs", "schedules")
-    project.manage("check")
+    for output in (checked, log):
+        found = re.findall(r"\(dibs.W006\) (\S+)", output)
+        assert sorted(found) == ["mysite.reports", "shop.jobs", "shop.parts.nightly"]
+    assert re.findall(r"schedule does not tick.* task=(\S+)", log) == ["shop.jobs.clean"]
 
 
 def test_an_annotation_without_a_json_form_gets_a_warning(project):

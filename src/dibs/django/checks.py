@@ -36,8 +36,9 @@ _TIMEOUT = 5.0
 def check_project(**_: object) -> Iterator[checks.CheckMessage]:
     """Report the `tasks` modules that no worker can use, and check the aliases that Django does not check."""
     for name, error in failures.items():
+        text = redact("".join(traceback.format_exception_only(error)).strip())
         yield checks.Warning(
-            f"{name} cannot be imported: {_describe(error)}", hint="No worker can run its tasks.", id="dibs.W001"
+            f"{name} cannot be imported: {text}", hint="No worker can run its tasks.", id="dibs.W001"
         )
     for name in tasks_modules():
         for variable, value in getattr(sys.modules.get(name), "__dict__", {}).items():
@@ -68,19 +69,14 @@ def check_project(**_: object) -> Iterator[checks.CheckMessage]:
 
 def check_schedules(**_: object) -> Iterator[checks.CheckMessage]:
     """Report the schedules that will not tick."""
-    unseen = list(_unseen_schedules())
-    error = import_views() if unseen else None  # as a worker does
-    cause = f" The URLs cannot be imported: {_describe(error)}" if error else ""
+    if unseen := list(_unseen_schedules()):
+        import_views()  # as a worker does; Django's own checks report an error
     for name in (name for name in unseen if name not in sys.modules):
-        yield checks.Error(
-            f"{name} declares a schedule, but workers do not import it at startup, so it would never tick.{cause}",
+        yield checks.Warning(
+            f"{name} declares a schedule, but workers do not import it at startup, so the schedule never ticks.",
             hint=f"Move it to a tasks module, or add this line to one: import {name}",
-            id="dibs.E004",
+            id="dibs.W006",
         )
-
-
-def _describe(error: BaseException) -> str:
-    return redact("".join(traceback.format_exception_only(error)).strip())
 
 
 def check_annotations(**_: object) -> Iterator[checks.CheckMessage]:
