@@ -61,8 +61,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
     # Skips Python's garbage collection at exit, which takes a fifth of a short command's time.
     atexit.register(gc.freeze)
-    if sys.excepthook is sys.__excepthook__:
-        sys.excepthook = _print_fault
     sys.stdout, sys.stderr = sys.stdout or _nowhere(), sys.stderr or _nowhere()
     codecs.register_error("dibs-escape", _escape)
     for stream in (sys.stdout, sys.stderr):
@@ -95,6 +93,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         has_read_enough = is_reader_gone(error, sys.stdout)
         _drop_output()
         return 0 if has_read_enough else complain(error, 1)
+    except Exception as error:
+        if sys.excepthook is not sys.__excepthook__:  # a JSON log or the app reports it
+            raise
+        return _print_fault(error)
 
 
 def _refuse_empty(options: argparse.Namespace) -> None:
@@ -104,10 +106,11 @@ def _refuse_empty(options: argparse.Namespace) -> None:
             raise UsageError(f"{source} is empty. Give it a value, or leave it out.")
 
 
-def _print_fault(_kind: object, error: BaseException, _trace: object) -> None:
+def _print_fault(error: Exception) -> int:
     import traceback  # noqa: PLC0415 -- keeps `dibs --help` fast
 
     print(mask("".join(traceback.format_exception(error))), end="", file=sys.stderr)
+    return 1
 
 
 def _escape(error: UnicodeError) -> tuple[str, int]:
