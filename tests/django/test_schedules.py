@@ -30,10 +30,11 @@ def test_each_way_to_add_a_cron_needs_its_zone(project):
             with override_settings(TIME_ZONE=zone):
                 print(count_refusals(Cron("0 3 * * *")), end=" ")
         named = Cron("0 3 * * *", zone="UTC"), Cron("0 3 * * *", zone=settings.TIME_ZONE)
-        print(*map(count_refusals, [*named, next(iter(app.schedules)).rule]), named[0] == Cron("0 3 * * *"))
+        hourly = Cron("*/5 * * * *"), Cron("@hourly")
+        print(*map(count_refusals, [*hourly, *named, next(iter(app.schedules)).rule]), named[0] == Cron("0 3 * * *"))
     """)
 
-    assert found == "5 5 0 0 0 0 0 0 0 True"
+    assert found == "5 5 0 0 0 0 0 0 0 0 0 True"
 
 
 @pytest.mark.parametrize("module", ["shop/tasks.py", "mysite/urls.py"])

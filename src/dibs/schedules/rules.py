@@ -105,7 +105,7 @@ class Cron(Rule):
             are restricted, either may match. Aliases: `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`,
             `@yearly` and `@annually`.
         zone: the name of an IANA time zone. "EST" and "MST" have no summer time, and cause a warning. Under
-            Django it is required, unless `TIME_ZONE` is UTC.
+            Django, a rule with hours or days requires it, unless `TIME_ZONE` is UTC.
         catch_up: which missed ticks run after downtime: "last", "none", or "all" (up to 100; needs `overlap`).
         overlap: enqueue a tick even if the previous job is unfinished. By default that tick is skipped.
 
@@ -200,8 +200,10 @@ class Every(Rule):
 
 
 def lacks_zone(rule: object) -> bool:
-    """Tell whether this is a `Cron` whose author named no zone. That is not part of its value, and is not stored."""
-    return isinstance(rule, Cron) and rule._lacks_zone  # noqa: SLF001 -- of this module
+    """Tell whether this is a `Cron` with hours or days, whose author named no zone. That is not stored."""
+    if not isinstance(rule, Cron) or not rule._lacks_zone:  # noqa: SLF001 -- of this module
+        return False
+    return rule.expression != "@hourly" and rule.expression.split()[1:] != ["*"] * 4
 
 
 def _make_interval(**units: float) -> dt.timedelta:
