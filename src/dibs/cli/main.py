@@ -77,14 +77,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         code = int(options.run(options))
         sys.stdout.flush()
         return code
-    except BrokerError as error:
-        return complain(error, 1)
     except JobFailed as error:  # the task's message can have any length, and is already printed in full
         return complain(cut(str(error), _LONGEST_FAILURE), 5)
     except ResultError as error:
         return complain(error, next((code for kind, code in _NO_RESULT if isinstance(error, kind)), 2))
     except DibsError as error:
-        return complain(error, 2)
+        return complain(error, 1 if isinstance(error, BrokerError) else 2)
     except KeyboardInterrupt:
         return 130
     except OSError as error:
