@@ -6,7 +6,7 @@ import copy
 import datetime as dt
 import math
 from collections.abc import Sequence
-from typing import Literal
+from typing import Literal, cast
 
 from msgspec.structs import replace
 
@@ -33,6 +33,16 @@ Sources = tuple[str | Header, ...]
 _MAX_WAIT_FACTOR = 10
 
 
+class _Default(int):
+    """A True that the program has not written. See `dibs.flows.deadlocks`."""
+
+    def __repr__(self) -> str:
+        return "True"
+
+
+_KEEPS = cast("bool", _Default(1))
+
+
 class Limit:
     """How many jobs may run, and how often one may start, over all workers. Tasks can share it with `limit=`.
 
@@ -47,7 +57,8 @@ class Limit:
         burst: how many jobs may start at once after an idle time. Default: 1.
         ordered: a job starts only when all older ones have ended for good, so a retry keeps its place.
         covers_children: a job that fans out counts for `running`, and keeps its place in the order, until its
-            children have ended. False frees both at the fan-out, which children with the same limit need.
+            children have ended. False frees both at the fan-out. Children with the same limit need an explicit
+            True or False.
 
     Raises:
         BadOption: a value is invalid, or contradicts another.
@@ -64,7 +75,7 @@ class Limit:
         per: float | dt.timedelta | None = None,
         burst: int | None = None,
         ordered: bool = False,
-        covers_children: bool = True,
+        covers_children: bool = _KEEPS,
     ) -> None:
         self._name = check_limit_name(name)
         self._terms = _add_rate(name, _check_concurrency(name, running, ordered), rate, per, burst)
@@ -137,7 +148,7 @@ class Unique:
             headers and tags of the last call.
         max_wait: the longest that calls postpone a debounced job, from the first. Default: 10 times `debounce`.
         covers_children: a job that fans out counts as running until its children have ended. False frees its key at
-            the fan-out, which children of the same task need.
+            the fan-out. Children of the same task need an explicit True or False.
 
     Raises:
         BadOption: a value is invalid, or contradicts another.
@@ -152,7 +163,7 @@ class Unique:
         while_running: Literal["enqueue", "skip"] = "enqueue",
         debounce: float | dt.timedelta | None = None,
         max_wait: float | dt.timedelta | None = None,
-        covers_children: bool = True,
+        covers_children: bool = _KEEPS,
     ) -> None:
         if while_running not in ("enqueue", "skip"):
             raise BadOption(f'while_running={while_running!r:.40}: must be "enqueue" or "skip".')
@@ -296,13 +307,13 @@ def _check_waits(debounce: object, max_wait: object) -> tuple[int, int]:
 
 
 def _check_covers(option: str, covers: object) -> bool:
-    if isinstance(covers, bool):
-        return covers
+    if isinstance(covers, bool | _Default):
+        return cast("bool", covers)
     raise BadOption(f"{option}={covers!r:.80}: must be True or False.")
 
 
 def _format_covers(covers: object) -> str:
-    return ", covers_children=False" if covers is False else ""
+    return f", covers_children={covers}" if isinstance(covers, bool) else ""
 
 
 def _check_ms(option: str, duration: object) -> int:

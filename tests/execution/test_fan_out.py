@@ -296,6 +296,34 @@ def test_children_that_could_need_a_kept_key_are_refused(app, echo, options, way
             assert ["covers_children=False" in error for error in errors] == [True, True]
 
 
+@pytest.mark.parametrize("way", ["child", "grandchild", "output"])
+@pytest.mark.parametrize("options", KEYED)
+def test_a_tree_may_keep_its_keys_but_no_child_may_need_one_of_them(app, echo, options, way):
+    @app.task(name="sync", retries=8, **options(covers_children=True))
+    def sync(shop, rest):
+        if not rest:
+            return shop
+        return sync.prepare(echo.prepare(rest[0]).output if way == "output" else rest[0], rest[1:]).output
+
+    with Sandbox() as sandbox:
+        refused, fine = sync.enqueue(1, [2, 1] if way == "grandchild" else [1]), sync.enqueue(3, [4, 5])
+        sandbox.advance(5)
+
+        assert fine.result(0) == 5
+        with pytest.raises(JobFailed, match="A child of task sync needs the same"):
+            refused.result(0)
+
+
+def test_the_keys_of_ancestors_are_bounded(app, monkeypatch):
+    monkeypatch.setattr(covering, "MOST_KEYS", 2)
+    task = app.task(name="down", unique=Unique(covers_children=True))(lambda n: n and task.prepare(n - 1).output)
+
+    for depth, status in ((2, "done"), (3, "dead")):
+        job = task.enqueue(depth)
+        app.drain()
+        assert job.status() == status
+
+
 def test_children_may_share_a_rate_which_their_parent_does_not_keep(app):
     task = app.task(name="down", limit=Limit("a", rate=9, burst=9))(lambda n: n and task.prepare(n - 1).output)
     job = task.enqueue(1)

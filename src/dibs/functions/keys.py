@@ -51,6 +51,9 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
     unique_covers: bool = True
     #: A limit with only a rate has nothing to keep.
     limit_covers: bool = False
+    #: The program has written `covers_children=True`, so jobs below may have other keys of the same kind.
+    unique_nests: bool = False
+    limit_nests: bool = False
     #: From `using(key=...)`.
     own_key: Any = None
 
@@ -63,7 +66,8 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             select = self.signature.select_all if names is None else self._select("unique", names)
             rule = replace(rule, select_unique=select, skips=option._skips)  # noqa: SLF001
             rule = replace(rule, debounce=option._debounce, max_wait=option._max_wait)  # noqa: SLF001
-            rule = replace(rule, unique_covers=option._covers_children)  # noqa: SLF001
+            covers = option._covers_children  # noqa: SLF001
+            rule = replace(rule, unique_covers=covers is not False, unique_nests=covers is True)
             sources = self.signature._signature.parameters if names is None else names  # noqa: SLF001
             if names is None:
                 self.signature._forbid_secrets("unique", self.signature._signature.parameters)  # noqa: SLF001
@@ -183,8 +187,9 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
         return self._fill(replace(keys, more=more), parts, message, self._find_cost(message, decoded, stored))
 
     def _with_limit(self, limit: Limit) -> KeyRule:
-        by, covers = limit._parameters, limit._covers_children and limit.running < MAX_RUNNING  # noqa: SLF001
-        rule = replace(self, limit=limit, select_by=self._select("by", by) if by else None, limit_covers=covers)
+        by, covers = limit._parameters, limit.running < MAX_RUNNING and limit._covers_children  # noqa: SLF001
+        rule = replace(self, limit=limit, select_by=self._select("by", by) if by else None)
+        rule = replace(rule, limit_covers=covers is not False, limit_nests=covers is True)
         names = replace(self.names, by=tuple(map(name_of, by)) if by else None)
         return replace(rule, names=names, cost=self._make_cost_rule(limit))
 

@@ -14,11 +14,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from dibs.errors import MessageTooLarge
 from dibs.model.keys import KEYS, Keys, read_keys, to_header
 
 COVERS = "dibs-covers"
 #: A short digest of each key that a job's ancestors keep, separated by spaces.
 _ANCESTRY = "dibs-ancestor-keys"
+#: The most keys in that header. All headers of a job must fit one AMQP frame.
+MOST_KEYS = 1000
 #: The warning of a broker, with the id of the ancestor.
 FREED = "job frees a key that it kept for its children, because one of them now needs it job=%s"
 
@@ -54,10 +57,19 @@ def _with_limits(keys: Keys, limits: Sequence[Keys]) -> Keys:
 
 
 def ancestry_below(headers: Mapping[str, Any]) -> dict[str, str]:
-    """Return the header for the children of a job that has fanned out, if it or one of its ancestors keeps a key."""
+    """Return the header for the children of a job that has fanned out, if it or one of its ancestors keeps a key.
+
+    Raises:
+        MessageTooLarge: they keep too many.
+    """
     digests = _read_ancestry(headers).split()
     if (keys := covered_keys(headers)) is not None:
         digests += [_digest(key) for key in keys.all_keys]
+    if len(digests) > MOST_KEYS:
+        raise MessageTooLarge(
+            f"The job and its ancestors would keep more than {MOST_KEYS:,} keys for their children. Give the inner "
+            "tasks covers_children=False; the keys of the outer one cover all levels."
+        )
     return {_ANCESTRY: " ".join(digests)} if digests else {}
 
 

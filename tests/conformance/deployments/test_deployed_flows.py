@@ -158,7 +158,7 @@ def test_the_children_obey_the_moved_limit_and_the_job_keeps_its_unique_key(rele
 def test_children_die_if_the_present_code_gives_them_a_kept_key_and_a_replay_heals_the_flow(release, way):
     job = release(sync=COVERING).fan_out(way)
     release(sync=COVERING, page=LIMITED).finish("dead", job)
-    assert "has the same limit 'supplier'" in job.info().error
+    assert "needs the same key of limit 'supplier'" in job.info().error
 
     new = release(page=LIMITED)
     new.replay(2 if way == "ready" else 1)
