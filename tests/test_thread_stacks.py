@@ -47,7 +47,6 @@ READERS = {
     "brokers.sqlite.storage.deadlocks": ("is_only_thread", ""),
     "embedded.recycling": ("is_replacement", ""),
     "system.fork_guard": ("_must_wait", ""),
-    "worker.executor.importing": ("_importing_line", ""),
     "worker.executor.runs.leftovers": ("_is_in_anyio_thread", "None"),
     "worker.executor.stacks": ("report", "SimpleNamespace(send=id), {Run(): ''}"),
 }

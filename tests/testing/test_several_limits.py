@@ -141,7 +141,7 @@ def test_a_child_cannot_have_a_covered_key_as_a_further_limit(sandbox, app, decl
 
     (outcome,) = sandbox.drain()
 
-    assert "has the same limit 'covering'" in outcome.error
+    assert "needs the same key of limit 'covering'" in outcome.error
 
 
 def test_a_job_that_has_met_another_limit_starts_when_a_covered_key_is_freed(sandbox, app, declare, starts):

@@ -14,6 +14,7 @@ import json
 import os
 import sys
 from collections.abc import Iterable, Sequence
+from contextlib import redirect_stderr
 from importlib import import_module
 from typing import TextIO
 
@@ -56,9 +57,19 @@ _NO_RESULT: tuple[tuple[type[ResultError], int], ...] = (
 _NEVER_EMPTY = {"url": "--url", "app": "--app or DIBS_APP", "start": "--from", "end": "--to"}
 
 
-@sealed
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
+    try:
+        return _run(arguments)
+    except Exception as error:  # noqa: BLE001 -- reported as Python would, but without passwords
+        with redirect_stderr(io.StringIO()) as report:
+            sys.excepthook(type(error), error, error.__traceback__)
+        print(mask(report.getvalue()), end="", file=sys.stderr)
+        return 1
+
+
+@sealed
+def _run(arguments: Sequence[str] | None) -> int:
     # Skips Python's garbage collection at exit, which takes a fifth of a short command's time.
     atexit.register(gc.freeze)
     sys.stdout, sys.stderr = sys.stdout or _nowhere(), sys.stderr or _nowhere()
@@ -91,10 +102,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         has_read_enough = is_reader_gone(error, sys.stdout)
         _drop_output()
         return 0 if has_read_enough else complain(error, 1)
-    except Exception as error:
-        if sys.excepthook is not sys.__excepthook__:  # a JSON log or the app reports it
-            raise
-        return _print_fault(error)
 
 
 def _refuse_empty(options: argparse.Namespace) -> None:
@@ -102,13 +109,6 @@ def _refuse_empty(options: argparse.Namespace) -> None:
     for name, source in _NEVER_EMPTY.items():
         if getattr(options, name, None) == "":
             raise UsageError(f"{source} is empty. Give it a value, or leave it out.")
-
-
-def _print_fault(error: Exception) -> int:
-    import traceback  # noqa: PLC0415 -- keeps `dibs --help` fast
-
-    print(mask("".join(traceback.format_exception(error))), end="", file=sys.stderr)
-    return 1
 
 
 def _escape(error: UnicodeError) -> tuple[str, int]:
