@@ -61,9 +61,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
     try:
         return _run(arguments)
-    except Exception as error:  # noqa: BLE001 -- reported as Python would, but without passwords
+    except Exception:  # noqa: BLE001 -- reported as Python would, but without passwords
         with redirect_stderr(io.StringIO()) as report:
-            sys.excepthook(type(error), error, error.__traceback__)
+            sys.excepthook(*sys.exc_info())  # type: ignore[arg-type]
         print(mask(report.getvalue()), end="", file=sys.stderr)
         return 1
 
