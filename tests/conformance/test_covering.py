@@ -71,6 +71,17 @@ def test_a_call_is_skipped_while_the_children_run(mill):
     assert mill.result(call) == 1
 
 
+def test_a_child_may_enqueue_the_next_round_of_a_job_that_skips_calls(mill):
+    app, rounds = mill.app, []
+    finish = app.task(name="again")(lambda: len(rounds) < 2 and rounds.append(sync.enqueue()))
+    sync = app.task(name="round", unique=Unique(while_running="skip"))(lambda: finish.prepare().output)
+    first = sync.enqueue()
+
+    until(lambda: app.drain() is not None and len(rounds) == 2 and rounds[-1].status() == "done")
+
+    assert len({first.info().id, *(job.info().id for job in rounds)}) == 3
+
+
 @pytest.mark.parametrize("first", [Limit("first", running=5), Limit("first", running=1, covers_children=False)])
 def test_a_further_limit_is_kept_too(mill, first):
     child = mill.part(1)

@@ -77,8 +77,12 @@ def find_kept_above(headers: Mapping[str, Any]) -> list[str]:
     """Return those keys of a job that one of its ancestors kept at its fan-out. It may have freed them since."""
     if _ANCESTRY not in headers or (keys := read_keys(headers)) is None:
         return []
-    ancestry = _read_ancestry(headers)
-    return [key for key in keys.all_keys if _digest(key) in ancestry]
+    return [key for key in keys.all_keys if is_kept_above(key, headers)]
+
+
+def is_kept_above(key: str, headers: Mapping[str, Any]) -> bool:
+    """Tell whether an ancestor of the job with these headers kept a key at its fan-out."""
+    return _ANCESTRY in headers and _digest(key) in _read_ancestry(headers)
 
 
 def _read_ancestry(headers: Mapping[str, Any]) -> str:

@@ -173,11 +173,13 @@ def _take_over(waiting: Message, call: Message, keys: Keys) -> Message:
 
 
 def mark_follow_up(call: Message, running: Message) -> Message:
-    """Keep a call that a running job makes with its own key from being merged into that job."""
-    if KEYS not in running.headers or (keys := read_keys(call.headers)) is None or not keys.unique:
+    """Keep a call that a running job makes with its own or an ancestor's key from being merged into that job."""
+    if KEYS not in call.headers or (keys := read_keys(call.headers)) is None or not keys.unique:
         return call
+    from dibs.model.covering import is_kept_above  # noqa: PLC0415 -- a plain job does not need it
+
     own = read_keys(running.headers)
-    is_own = own is not None and own.unique == keys.unique
+    is_own = (own is not None and own.unique == keys.unique) or is_kept_above(keys.unique, running.headers)
     return with_keys(call, replace(keys, skips=False, follows=running.id)) if is_own else call
 
 
