@@ -59,6 +59,15 @@ def test_every_way_to_start_a_program_finds_the_file_of_the_worker(shell, projec
     assert list(shell.directory.rglob("dibs.db")) == [project / "dibs.db"]
 
 
+def test_the_programs_of_a_task_inherit_the_file(shell, project):
+    (project / "shop" / "tasks.py").write_text(
+        TASKS.replace('print("reporting")', 'import os; os.system("printenv DIBS_URL")')
+    )
+    shell.ok("enqueue", "shop.tasks:app.report")
+
+    assert shell.ok("worker", "shop.tasks", "--burst", "-p", "1").out == f"sqlite:///{project}/dibs.db\n"
+
+
 def test_an_app_in_the_first_module_of_a_package_has_the_same_file(shell, project):
     (project / "shop" / "tasks.py").rename(project / "shop" / "__init__.py")
 

@@ -13,6 +13,7 @@ def no_other_apps(monkeypatch, tmp_path):
     """Hide the apps of the other test modules, whose schedules would tick here."""
     monkeypatch.setattr(APPS, "_apps", weakref.WeakValueDictionary())
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("dibs.app.find_home", lambda _: str(tmp_path))
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ from contextlib import suppress
 
 from dibs.app import Dibs
 from dibs.brokers.url import scheme_of
-from dibs.client.connection import url_from_environment
 from dibs.client.state import state_of
 from dibs.errors import BadURL
 from dibs.worker.django_advice import USE_MANAGE, lacks_setup
@@ -32,7 +31,9 @@ def import_app(setup: Setup, link: SupervisorLink) -> Dibs:
     url = url or absolute_url(app)
     app.use(url, may_create=True)
     with suppress(BadURL):  # an app with a URL of its own does not read the variable
-        if scheme_of(url).is_file and (named := url_from_environment()) and url == absolute_url(Dibs(named)):
+        unnamed = Dibs()
+        state_of(unnamed).connection.home = state_of(app).connection.home
+        if scheme_of(url).is_file and url == absolute_url(unnamed):
             os.environ["DIBS_URL"] = url  # for other apps in this process, and for programs that tasks start
     return app
 
