@@ -92,7 +92,7 @@ def test_a_cancel_by_prefix_spares_a_tag_that_only_contains_it(app):
 
 
 @on_sqlite
-@pytest.mark.parametrize(("is_marked", "guess"), [(True, "ann"), (True, "bob"), (False, "ann")])
+@pytest.mark.parametrize(("is_marked", "guess"), [(True, "ann"), (True, "bob"), (False, "ann"), (False, "bob")])
 def test_a_guess_at_the_tag_of_a_private_job_is_refused(app, guess, is_marked):
     """A job from before its task became private has no mark."""
     app.task(name="mail", tags="user", private=is_marked)(refuse).enqueue("ann")

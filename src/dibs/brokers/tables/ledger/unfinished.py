@@ -83,7 +83,8 @@ def _searches(connection: Connection, selection: JobSelection) -> list[tuple[str
     if selection.ids is not None:
         return [(NAMED, {"ids": json.dumps(list(selection.ids))})]
     rare = (tag for tag in selection.tags if tags.count(connection, tag, _MOST_TAGGED + 1) <= _MOST_TAGGED)
-    if (tag := next(rare, None)) is None:
+    # The index would tell a right guess from a wrong one for a job from before its task became private.
+    if (selection.refuses_private and selection.private_tasks) or (tag := next(rare, None)) is None:
         return [(IN_STATES, {})]
     # The index has no tag of a private job, because it could not erase it.
     return [
