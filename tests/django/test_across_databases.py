@@ -117,6 +117,24 @@ def test_manual_savepoints_and_commits_count_too(run):
     assert found == "[2, 8]"
 
 
+def test_a_manual_transaction_needs_a_block_or_its_commit(run):
+    found = run("""
+        from dibs import UsageError
+        transaction.set_autocommit(False)
+        connection.cursor().execute("CREATE TABLE notes (number integer)")
+        connection.cursor().execute("INSERT INTO notes VALUES (1)")
+        with unittest.TestCase().assertRaisesRegex(UsageError, "Enqueue after the commit, or inside"):
+            double.enqueue(1)
+        with transaction.atomic():
+            double.enqueue(2)
+        transaction.commit()
+        double.enqueue(3)
+        print([int(done.result) for done in app.drain()])
+    """)
+
+    assert found == "[4, 6]"
+
+
 def test_hooks_and_refusals_happen_at_the_call(run):
     found = run("""
         app.on_enqueue(lambda headers: headers.update(tenant=connection.tenant))

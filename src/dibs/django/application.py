@@ -175,6 +175,7 @@ class DjangoApp(Dibs):
     def enqueue_many(self, prepared: Iterable[Prepared[Any]]) -> list[Job[Any]]:
         """Enqueue calls now, in Django's transaction, or after its commit."""
         self._prepare_broker()
+        self.transactions.refuse_manual()
         if (transaction := self.transactions.current()) is None:
             return super().enqueue_many(prepared)
         calls, has_flows = check_calls(prepared)

@@ -8,7 +8,6 @@ import functools
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
 from weakref import WeakSet
@@ -23,7 +22,7 @@ from django.dispatch import receiver
 from dibs import CurrentJob, Dibs, JobCancelled, JobTimeout, UsageError
 from dibs.django.config import is_test_run
 from dibs.django.queries import Queries, follow
-from dibs.django.transactions import IN_ERROR, IN_TRANSACTION, abandon, read_status
+from dibs.django.transactions import abandon, has_transaction
 
 #: The main thread's connections in a test run, by alias.
 _test_connections: dict[str, Any] = {}
@@ -68,7 +67,7 @@ class ConnectionScope:
                 connections[connection.alias] = connection
                 _this_thread.used.add(connection)
         for connection in connections.all(initialized_only=True):
-            if _has_transaction(connection) or connection in _test_connections.values():
+            if has_transaction(connection) or connection in _test_connections.values():
                 self._spared[connection] = len(connection.atomic_blocks)
             else:
                 follow(connection)
@@ -105,7 +104,7 @@ class ConnectionScope:
         for connection in connections.all(initialized_only=True):
             if connection in self._spared:
                 continue
-            if _has_transaction(connection):  # the next job's writes would be part of it
+            if has_transaction(connection):  # the next job's writes would be part of it
                 if connection.in_atomic_block or connection.settings_dict["AUTOCOMMIT"]:  # else any read opens one
                     lost.append(connection.alias)
                 abandon(connection)
@@ -136,15 +135,6 @@ def refuse_save_in_atomic(step: str) -> None:
                 f"{what} inside transaction.atomic() on database {connection.alias!r}: after a rollback, the job "
                 f"would skip that work. {fix}. No decorator or around hook may wrap this task in atomic()."
             )
-
-
-def _has_transaction(connection: Any) -> bool:
-    """Tell whether a transaction is open. Django does not know about one that a raw BEGIN started."""
-    if connection.in_atomic_block or read_status(connection) in {IN_TRANSACTION, IN_ERROR}:
-        return True
-    with suppress(Exception):  # the driver's error for a closed connection
-        return bool(getattr(connection.connection, "in_transaction", False))
-    return False
 
 
 @functools.cache

@@ -24,7 +24,7 @@ from django.db import connections
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
-from dibs import BrokerBusy, BrokerUnavailable, HandoverUncertain, UnknownJob
+from dibs import BrokerBusy, BrokerUnavailable, HandoverUncertain, UnknownJob, UsageError
 from dibs.client.django_blocks import (
     CommitCallback,
     is_outside_application,
@@ -69,6 +69,17 @@ class AtomicBlocks:
             elif (is_named or self._config().waits) and not is_outside_application(connection):
                 blocks.append(self._block_of(connection))
         return Transaction(self, blocks, store) if blocks else None
+
+    def refuse_manual(self) -> None:
+        """Raise `UsageError` in a transaction without `atomic()`, for which Django has no `on_commit`."""
+        config = self._config()
+        for each in connections.all(initialized_only=True):
+            is_manual = not (each.autocommit or each.in_atomic_block) and has_transaction(each)
+            if is_manual and (config.waits or each.alias == config.database):
+                raise UsageError(
+                    f"Database {each.alias!r} has an open transaction without autocommit, and this job would survive "
+                    f"its rollback. Enqueue after the commit, or inside transaction.atomic(using={each.alias!r})."
+                )
 
     def _block_of(self, connection: Any) -> _Block:
         if not hasattr(connection, "dibs_transactions"):
@@ -290,6 +301,15 @@ def abandon(connection: Any) -> None:
 def read_status(connection: Any) -> int | None:
     """Return libpq's status of the transaction, or None if the driver is not psycopg 2 or 3."""
     return getattr(getattr(connection.connection, "info", None), "transaction_status", None)
+
+
+def has_transaction(connection: Any) -> bool:
+    """Tell whether a transaction is open. Django does not know about one that a raw BEGIN started."""
+    if connection.in_atomic_block or read_status(connection) in {IN_TRANSACTION, IN_ERROR}:
+        return True
+    with suppress(Exception):  # the driver's error for a closed connection
+        return bool(getattr(connection.connection, "in_transaction", False))
+    return False
 
 
 def _can_commit(connection: Any) -> bool:
