@@ -233,6 +233,7 @@ def many(*members):
         ([KeyError(7), ConnectionError("closed")], CLOSED),
         ([ValueError("table:\n\n  | a | b |")], "ValueError: table:\n\n  | a | b |"),
         ([OSError("amqp://ann:secret@host"), KeyError()], "KeyError, from OSError: amqp://ann:***@host"),
+        ([OSError("User(password=None)")], "OSError: User(password=None)"),
         ([many(OSError("password=secret"))], "OSError: password=***, in ExceptionGroup: many (1 sub-exception)"),
     ],
 )

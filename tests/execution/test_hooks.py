@@ -319,6 +319,7 @@ def test_headers_that_a_hook_returns_instead_of_setting_are_refused(app):
     app.on_enqueue(lambda headers: headers.setdefault("context", {"user": 7}))
     app.on_enqueue(lambda headers: headers.setdefault("secret", {"token": 1}))
     app.on_enqueue(lambda headers: headers.pop("secret"))
+    app.on_enqueue(lambda headers: headers.pop("absent", {}))
     app.on_enqueue(lambda headers: headers)
     assert work.enqueue().info().headers == {"context": {"user": 7}}
 

@@ -77,7 +77,7 @@ def test_a_key_is_resumed_as_it_is_typed_even_if_no_report_lists_it(shop, form, 
 
 
 def test_a_text_resumes_only_the_key_with_that_value(shop):
-    for name in ("acme", "a=b", 7):
+    for name in ("acme", "a=b", 7, True):
         shop.start(job := shop.limited.enqueue(name))
         shop.fail(job, 3600, pauses_limit=True)
     resume = shop.app.control.resume_limit
@@ -85,7 +85,7 @@ def test_a_text_resumes_only_the_key_with_that_value(shop):
     with pytest.raises(BadOption, match='as in key="acme"'):
         resume("api", key='key="acme"')
     assert [resume("api", key=text) for text in ("x=acme", '"acme"', "ACME", "7 ", "private")] == [0] * 5
-    assert [resume("api", key=key) for key in ("acme", "a=b", (7,))] == [1] * 3
+    assert [resume("api", key=key) for key in ("acme", "a=b", (7,), "true")] == [1] * 4
 
 
 @pytest.mark.parametrize("value", ["acme", 7, "7"])

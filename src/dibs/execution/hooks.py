@@ -153,7 +153,7 @@ class Hooks:
                 blame(error, "on_enqueue", hook)
                 raise
             # A lambda with `pop` or `setdefault` returns a header's value. Any other dict is ambiguous.
-            is_new = isinstance(result, Mapping) and result != headers
+            is_new = isinstance(result, Mapping) and result not in ({}, headers)
             if is_new and not any(result is each for each in (*before, *headers.values())):
                 raise BadTask(
                     f"The on_enqueue hook {name_of(hook)} returned a dict, which has no effect. Change its argument "

@@ -24,7 +24,7 @@ _INCIDENTAL = frozenset({
     *(*OF_DJANGO_CALL, "traceparent", "tracestate", "baggage", "sentry-trace", "b3", "uber-trace-id", "newrelic"),
     *("x-amzn-trace-id", "x-cloud-trace-context", "elastic-apm-traceparent"),
 })  # fmt: skip
-_INCIDENTAL_PREFIXES = (PREFIX, "x-b3-", "uberctx-", "x-datadog-", "ot-tracer-", "ot-baggage-")
+_INCIDENTAL_PREFIXES = ("x-b3-", "uberctx-", "x-datadog-", "ot-tracer-", "ot-baggage-")
 
 
 class KeyHeaders(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -84,7 +84,8 @@ class KeyHeaders(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def _is_incidental(name: str) -> bool:
-    return (lower := name.lower()).startswith(_INCIDENTAL_PREFIXES) or lower in _INCIDENTAL
+    lower = name.lower()
+    return name.startswith(PREFIX) or lower.startswith(_INCIDENTAL_PREFIXES) or lower in _INCIDENTAL
 
 
 def _propagated() -> Collection[str]:

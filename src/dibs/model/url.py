@@ -24,7 +24,7 @@ _LOGINS = (
 )
 #: A secret among a URL's options, or in libpq's `name=value` form. A quote ends it only at the end of a word, and an
 #: '&' only before another option.
-_HIDDEN_OPTION = rf"(\b(?:{'|'.join(SECRETS)})=)(?:[^\s&'\"]|&(?!\w+=)|['\"](?![\s),.:;\]]|$))+"
+_HIDDEN_OPTION = rf"(\b(?:{'|'.join(SECRETS)})=)(?!None\b[,)])(?:[^\s&'\"]|&(?!\w+=)|['\"](?![\s),.:;\]]|$))+"
 
 Login = Callable[[], Mapping[str, str]]
 

@@ -20,7 +20,7 @@ from dibs.operations.flows.place import find_pending
 from dibs.operations.search import check_text
 from dibs.text.escaping import amount
 
-_NUMBER = re.compile(r"-?[0-9]+(\.[0-9]+)?")
+_SCALAR = re.compile(r"-?[0-9]+(\.[0-9]+)?|true|false")
 
 
 def read_limits(broker: Broker, declared: Mapping[str, Declared]) -> GateReport:
@@ -87,10 +87,10 @@ def resume_limit(broker: Broker, name: str, key: str | tuple[object, ...] | None
 
 
 def _exact_labels(key: str | tuple[object, ...], listed: list[str]) -> list[str]:
-    """Return the labels of the keys with these values, whose names do not count. "7" also stands for 7."""
+    """Return the labels of the keys with these values, whatever their names. "7" also stands for 7."""
     values = key if isinstance(key, tuple) else (key,)
     labels = [", ".join(f"key={to_json(Normalizer().convert(value))}" for value in values)]
-    labels += [f"key={key}"] if isinstance(key, str) and _NUMBER.fullmatch(key) else []
+    labels += [f"key={key}"] if isinstance(key, str) and _SCALAR.fullmatch(key) else []
     known = {limit_key_of("", "any", label): label for label in listed}
     return [known.get(limit_key_of("", "any", label), label) for label in labels]
 

@@ -78,8 +78,11 @@ def test_tracing_headers_need_no_declaration(app, monkeypatch):
     traced = dict.fromkeys(["traceparent", "baggage", "sentry-trace", "X-B3-TraceId", "own-trace"], "1")
 
     assert task.using(headers=traced, tags={"n": 1}, retries=1).enqueue().id == task.enqueue().id
-    with pytest.raises(BadOption, match="baggage_owner"):
-        task.using(headers={"baggage_owner": "north"}).enqueue()
+    for name in "baggage_owner", "Dibs-Tenant":
+        with pytest.raises(BadOption, match=name):
+            task.using(headers={name: "north"}).enqueue()
+    app.header("baggage", in_unique_key=True)
+    assert task.using(headers=traced).enqueue().id != task.enqueue().id
 
 
 @in_memory

@@ -29,6 +29,7 @@ def explain_skipped(registered: Any) -> str:
     if inner is registered or lacks_wraps or not callable(inner):  # a task of `django.tasks` is not callable
         return (
             f"Jobs would skip the decorator {name_decorator(found)} of {module}.{name}, because it stands above the "
-            "one that registers the function. Move it below that one."
+            "one that registers the function. Move it below that one. If it is meant only for callers, give its "
+            "result another name."
         )
     return ""
