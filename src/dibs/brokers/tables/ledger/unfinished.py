@@ -82,9 +82,11 @@ def _searches(connection: Connection, selection: JobSelection) -> list[tuple[str
     """Return the statements that read the selection's ids, or else a rare tag, or else all unfinished jobs."""
     if selection.ids is not None:
         return [(NAMED, {"ids": json.dumps(list(selection.ids))})]
-    rare = (tag for tag in selection.tags if tags.count(connection, tag, _MOST_TAGGED + 1) <= _MOST_TAGGED)
     # The index would tell a right guess from a wrong one for a job from before its task became private.
-    if (selection.refuses_private and selection.private_tasks) or (tag := next(rare, None)) is None:
+    hides_values = selection.refuses_private and selection.private_tasks
+    usable = (tag for tag in selection.tags if tag.name == FLOW or not hides_values)
+    rare = (tag for tag in usable if tags.count(connection, tag, _MOST_TAGGED + 1) <= _MOST_TAGGED)
+    if (tag := next(rare, None)) is None:
         return [(IN_STATES, {})]
     # The index has no tag of a private job, because it could not erase it.
     return [
