@@ -16,7 +16,7 @@ def ship(order: dict, ids: list, **more) -> None: ...
 """
 
 
-@pytest.fixture(params=["shop", ""])
+@pytest.fixture(params=["shop", None])
 def search(shell, request):
     (shell.directory / "shop.py").write_text(SHOP)
     with closing(shell.open()) as app:

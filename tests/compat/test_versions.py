@@ -16,6 +16,8 @@ from tests.support.waiting import until
 from tests.support.workers import ROOT
 
 RESULTS = [2026] * 80 + [None] * 10
+#: The lines of a released interface that have changed. Each has its upgrade step on a version's page.
+CHANGED = {"parameter dibs.Limit covers_children=None", "parameter dibs.Unique covers_children=None"}
 #: The releases that store nothing new on these brokers.
 REPEATS = {("847c5f5d", "sqlite"), ("847c5f5d", "rabbitmq")}
 on_each_broker = pytest.mark.parametrize(
@@ -39,7 +41,7 @@ def test_the_list_of_the_interface_has_all_of_the_released_version(tmp_path, rel
     assert "site-packages" in old.python("-c", "import dibs; print(dibs.__file__)")
     listed = (ROOT / "tests/interface.txt").read_text().splitlines()
     now_optional = {re.sub(r"=None\b", "", line) for line in listed}  # a required parameter may gain a default
-    assert set(released) - {*listed, *now_optional} == set()
+    assert set(released) - {*listed, *now_optional, *CHANGED} == set()
 
 
 @on_each_broker

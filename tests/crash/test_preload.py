@@ -87,12 +87,13 @@ def test_executors_inherit_no_connection_of_dibs_or_django(shared_world, tmp_pat
         database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "django.db"}
         django.conf.settings.configure(DATABASES={"default": database})
         django.db.connection.ensure_connection()
-        job.enqueue()
+        app.control.queues()
         note("open", " ".join(path for path in set(open_paths()) - before if "socket:" in path or ".db" in path))
         app.on_start(lambda: note("inherited", " ".join(open_paths())))
         """,
         shared_world.url,
     )
+    shop.enqueue()
 
     with shop.worker("--preload", "-p", "1") as worker:
         shop.wait_for("job", 1)
