@@ -63,7 +63,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _run(arguments)
     except Exception:  # noqa: BLE001 -- reported as Python would, but without passwords
         with redirect_stderr(io.StringIO()) as report:
-            sys.excepthook(*sys.exc_info())
+            sys.excepthook(*sys.exc_info())  # pyright: ignore[reportArgumentType]
         print(mask(report.getvalue()), end="", file=sys.stderr)
         return 1
 
