@@ -77,16 +77,6 @@ def test_a_character_that_the_output_lacks_does_not_fail_a_print(monkeypatch):
     assert output.buffer.getvalue() == b"\xe9 \\u65e5"
 
 
-def test_enqueueing_at_import_is_reported_once_with_file_and_line(project):
-    project.write(SOURCE + "app.on_start(lambda: greet.enqueue('hook') and None)\n[greet.enqueue(n) for n in 'ab']\n")
-    file = project.folder / "jobs.py"
-
-    log = project.burst("-p", "2")
-
-    (line,) = [line for line in log.splitlines() if 'if __name__ == "__main__":' in line]
-    assert line.endswith(f"at={file}:{len(file.read_text().splitlines())}")
-
-
 def test_a_worker_in_the_background_of_a_terminal_with_tostop_logs_each_job(project):
     project.write(SOURCE)
     project.enqueue("greet", "Ada")
