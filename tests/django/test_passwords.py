@@ -27,13 +27,15 @@ def test_an_error_has_no_password_of_the_settings(project, settings):
         project.env |= {"TELLTALE": PASSWORD, "CLOSED_PORT": str(unused.getsockname()[1])}
         found = project.shell(f"""
             import os, runpy
-            from django.tasks import task_backends
             from dibs.django import app
+            from dibs.django.config import HAS_TASKS
+            if HAS_TASKS:
+                from django.tasks import task_backends
             telltale = runpy.run_path({str(SOURCE.parent / "tests/support/telltale.py")!r})
             found = []
             for call in (
                 lambda: app.control.queues(),
-                lambda: task_backends["default"].get_result("1"),
+                lambda: task_backends["default"].get_result("1") if HAS_TASKS else app.job("1").status(),
                 lambda: app.use(f"amqp://u:{{os.environ['TELLTALE']}}@h:port"),
             ):
                 try:

@@ -36,7 +36,7 @@ def test_the_demo_loses_no_job_and_leaves_nothing_behind(project):
 
 def test_the_dashboard_shows_a_job_and_stops_at_ctrl_c(project):
     project.write("tasks.py", TASKS)
-    job = project.call("send", "mail", "hello").split()[-1]
+    job = project.call("send", "mail", "hello", "--url", "sqlite:///dibs.db").split()[-1]
     # The registry of many Windows machines has this entry.
     project.write("served.py", "import mimetypes, tasks\nmimetypes.add_type('text/plain', '.js')\napp = tasks.app")
     server = project.start("dibs", "dashboard", "--app", "served:app", "--bind", "127.0.0.1:0", ready="Ctrl-C")
@@ -99,7 +99,7 @@ with app.worker(processes=1):
 
 
 def test_top_prints_a_snapshot_or_is_refused(project):
-    project.call("send", "mail", "hello")
+    project.call("send", "mail", "hello", "--url", "sqlite:///dibs.db")
 
     output = project.run("dibs", "top", code=2 if IS_WINDOWS else 0)
 
@@ -110,7 +110,7 @@ def test_top_prints_a_snapshot_or_is_refused(project):
 if not IS_WINDOWS:
 
     def test_top_draws_on_a_terminal_until_q_is_pressed(project):
-        project.call("send", "mail", "hello")
+        project.call("send", "mail", "hello", "--url", "sqlite:///dibs.db")
         script = """
 import os, pty, sys
 pid, terminal = pty.fork()
