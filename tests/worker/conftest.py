@@ -18,6 +18,9 @@ app = dibs.Dibs()
 task = app.task(retries=0)
 HOME = Path(__file__).parent
 """
+#: Shortens the five seconds that a job's work has to end. They begin after the function, so its outcome is safe.
+#: The warning about the work may come too late.
+IMPATIENT = "import dibs.worker.executor.runs.leftovers as leftovers; leftovers.INTERRUPT_TIMEOUT = 0.1\n"
 #: The ways in which an executor runs plain functions: what the module adds, and the worker's options.
 MODES = {
     "main-thread": ("", ()),

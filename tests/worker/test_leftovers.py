@@ -11,11 +11,8 @@ import pytest
 from dibs import JobFailed
 from tests.support.waiting import until
 from tests.support.workers import is_alive
+from tests.worker.conftest import IMPATIENT
 
-#: Shortens the five seconds after which an executor reports a run that is still going on.
-IMPATIENT = "import dibs.worker.options, dibs.worker.executor.runs.run_wrapper\n"
-IMPATIENT += "dibs.worker.options.INTERRUPT_TIMEOUT = dibs.worker.executor.runs.run_wrapper.INTERRUPT_TIMEOUT = 0.3\n"
-IMPATIENT += "dibs.worker.executor.runs.leftovers.INTERRUPT_TIMEOUT = 0.3\n"
 PROGRAMS = """
 PIPELINE = "sleep 100 & echo $! > pid.new; mv pid.new pid; wait"
 
@@ -128,7 +125,7 @@ def test_a_timed_out_job_fails_only_when_the_children_of_its_program_are_dead(pr
         until(lambda: not is_alive(program))
 
     assert "subprocess.run(PIPELINE, shell=True)" in job.info().error
-    assert "task=jobs.convert work=process sleep" in worker.log
+    assert f"pid={program} program=sleep" in worker.log
 
 
 def test_a_cancelled_job_runs_until_its_work_has_ended_and_its_neighbour_does_not_wait(project):

@@ -1,13 +1,13 @@
 """A job that raises keeps its keys until its work has ended."""
 
+import re
+
 import pytest
 
 from tests.support.waiting import until
 from tests.support.workers import is_alive
-from tests.worker.conftest import error_of
+from tests.worker.conftest import IMPATIENT, error_of
 
-#: Shortens the five seconds that a job's work has to end.
-IMPATIENT = "import dibs.worker.executor.runs.leftovers as leftovers; leftovers.INTERRUPT_TIMEOUT = 0.1\n"
 #: Each piece of work waits for the warning about it. A job that is not waited for gets no warning.
 WORK = """
 from concurrent.futures import ThreadPoolExecutor
@@ -91,8 +91,8 @@ async def neighbour():
     [
         ("branch", "asyncio task"),
         ("abandoned_thread", "call in a pool"),
-        ("shell", "process"),
-        ("shell_in_pool", "process"),
+        ("shell", "process (sh|sleep)"),
+        ("shell_in_pool", "process (sh|sleep)"),
     ],
 )
 def test_the_next_job_of_a_limit_starts_after_the_work_of_a_failed_job(project, name, work):
@@ -100,7 +100,7 @@ def test_the_next_job_of_a_limit_starts_after_the_work_of_a_failed_job(project, 
     failing = project.enqueue(name)
 
     with project.worker("-c", "3") as worker:
-        until(lambda: f"task=jobs.{name} work={work}" in worker.log)
+        until(lambda: re.search(f"task=jobs.{name} work={work}", worker.log))
         following, status = project.enqueue("following"), failing.status()
         (project.folder / "go").touch()
 
