@@ -1,32 +1,29 @@
 """Writes all files that are generated from the source: `make reference`.
 
-The lists of public names and of PostgreSQL's objects are promises to users, so this never removes a line from them.
+The list of public names is a promise to users, so this never removes a line from it.
 """
 
 import sys
 from pathlib import Path
 
-from tests.brokers.postgres.fingerprints import fingerprints
 from tests.interface import interface
 from tools.reference import pages
 
-_TESTS = Path(__file__).parent.parent / "tests"
-_ADVICE = "Restore them in the source. Delete a line only if it is unreleased, or if its parameter now has a default."
+_LIST = Path(__file__).parent.parent / "tests" / "interface.txt"
+_ADVICE = (
+    "Restore them in the source. Delete a line only if it is unreleased, if its parameter now has a default, "
+    "or if the version's page has an upgrade step for it."
+)
 
 
 def main() -> None:
-    """Write the pages and the lists. Exit with an error if a list would lose a line."""
+    """Write the pages and the list. Exit with an error if the list would lose a line."""
     for path, text in pages().items():
         path.write_text(text)
-    lists = {_TESTS / "interface.txt": interface(), _TESTS / "brokers/postgres/fingerprints.txt": fingerprints()}
-    refusals = []
-    for path, lines in lists.items():
-        if lost := sorted(set(path.read_text().splitlines()) - set(lines)):
-            refusals += [f"{path} is unchanged, because it would lose these lines:", *(f"  {line}" for line in lost)]
-        else:
-            path.write_text("\n".join([*lines, ""]))
-    if refusals:
-        sys.exit("\n".join([*refusals, _ADVICE]))
+    lines = interface()
+    if lost := sorted(set(_LIST.read_text().splitlines()) - set(lines)):
+        sys.exit("\n  ".join([f"{_LIST} is unchanged, because it would lose these lines:", *lost]) + f"\n{_ADVICE}")
+    _LIST.write_text("\n".join([*lines, ""]))
 
 
 if __name__ == "__main__":

@@ -39,7 +39,7 @@ def test_the_first_change_fails_before_its_fix_and_passes_after_it(tmp_path):
 
 
 def test_make_reference_writes_each_generated_file(tmp_path):
-    names = "docs/reference/api.md", "tests/interface.txt", "tests/brokers/postgres/fingerprints.txt"
+    names = "docs/reference/api.md", "tests/interface.txt"
     for name in names:
         (tmp_path / name).write_text("")
 
@@ -48,13 +48,13 @@ def test_make_reference_writes_each_generated_file(tmp_path):
     assert [name for name in names if (tmp_path / name).read_text() != (ROOT / name).read_text()] == []
 
 
-def test_make_reference_keeps_the_line_of_a_changed_function(tmp_path):
-    name = "tests/brokers/postgres/fingerprints.txt"
-    insert(tmp_path / "src/dibs/brokers/postgres/schema/older.sql", "FUNCTION dibs_claim_1[(]", "more text, ")
+def test_make_reference_keeps_the_line_of_a_renamed_member(tmp_path):
+    name = "tests/interface.txt"
+    insert(tmp_path / "src/dibs/app.py", "def get_task", "_by_name")
 
     output = run("make reference 2>&1", tmp_path)
 
-    assert "would lose these lines:\n  dibs_claim_1 " in output
+    assert "would lose these lines:\n  name dibs.Dibs.get_task\n" in output
     assert (tmp_path / name).read_text() == (ROOT / name).read_text()
 
 

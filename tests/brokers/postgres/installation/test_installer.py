@@ -3,17 +3,19 @@
 import re
 from concurrent.futures import ThreadPoolExecutor
 from importlib import resources
+from pathlib import Path
 from urllib.parse import quote
 
 import pytest
 import sqlalchemy
 
-from dibs.brokers.postgres import database, installer
+from dibs.brokers.postgres import database, enqueueing, installer
 from dibs.cli.main import main
 from dibs.errors import AccessRefused, BrokerBusy, StoreGone, StoreUnusable
 from dibs.outcome import Done
 from tests.support.waiting import TIMEOUT, job, receive, until
 
+ENGINE = Path(installer.__file__).parent
 ODD_NAME = "A \"b'; $$ $x$ \\ %s ? :c {d} dibs_é"
 ADDED_COLUMN = {"dibs_queues.added": ["ALTER TABLE dibs_queues ADD COLUMN added integer"]}
 
@@ -151,6 +153,20 @@ def test_every_object_of_the_schemas_files_is_created_and_found(postgres_world):
         assert installer.missing(session.connection, "dibs") == []
 
     assert sorted(written) == sorted(name for name in installer.objects() if "." not in name)
+
+
+def test_the_superseded_functions_and_no_others_are_in_their_own_file():
+    objects = {name: re.sub(r"--.*", "", ";".join(parts)) for name, parts in installer.objects().items()}
+    functions = {name for name, sql in objects.items() if sql.startswith("CREATE FUNCTION")}
+    python = "".join(path.read_text() for path in ENGINE.rglob("*.py"))
+    called = set(re.findall(r"(dibs_\w+)\(", python)) | {enqueueing.FUNCTION, installer._ENQUEUE, "dibs_job"}
+    waiting, used = (called & functions) | (objects.keys() - functions), {"dibs_enqueue"}
+
+    while waiting := waiting - used:
+        used |= waiting
+        waiting = {name for caller in waiting for name in re.findall(r"dibs_\w+", objects[caller])} & functions
+
+    assert set(re.findall(r"CREATE FUNCTION (\w+)", (ENGINE / "schema/older.sql").read_text())) == functions - used
 
 
 def test_only_new_tables_in_the_schema_public_cause_a_warning(postgres_world, monkeypatch):
