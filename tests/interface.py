@@ -30,10 +30,33 @@ PUBLIC_NAMES = [
     *dibs.__all__,
     *(name for name in ("Chunk", "Prefix", "Secret", "StepInfo", "Stream", "step") if hasattr(dibs, name)),
 ]
+#: The members that only dibs' own packages use, although their names have no underscore. The reference omits them too.
+INTERNAL = {
+    "Dibs": ("broker", "declared", "hooks", "listeners", "read_result"),
+    "Job": ("of",),
+    "Prepared": ("message", "options"),
+    "Message": (
+        "crashes",
+        "is_suspect",
+        "returns",
+        "due",
+        "expires",
+        "unknown_since",
+        "error",
+        "keep",
+        "is_private",
+        "after_crash",
+        "after_failure",
+    ),
+}
 
 
 def interface():
     return sorted({*_names(), *_flags("dibs", _parser()), *_routes(), *_metrics()})
+
+
+def is_public(kind, member):
+    return not member.startswith("_") and member not in INTERNAL.get(kind.__name__, ())
 
 
 def _names():
@@ -72,7 +95,7 @@ def _class(name, kind):
             is_made_by_dibs = name in ("dibs.Task", "dibs.JobCall")
             if member == "__init__" and inspect.isfunction(value) and not is_made_by_dibs:
                 yield from _function(name, value)
-            elif not member.startswith("_") and hasattr(kind, member):
+            elif is_public(kind, member) and hasattr(kind, member):
                 yield f"name {name}.{member}"
                 if inspect.isfunction(value):
                     yield from _function(f"{name}.{member}", value)

@@ -26,6 +26,7 @@ from dibs.metrics.families import of_queues, of_workers
 from dibs.metrics.limits import of_limits
 from dibs.metrics.schedules import of_schedules
 from dibs.metrics.tally import OutcomeCounters
+from tests.interface import is_public
 
 FOLDER = Path(__file__).parent.parent / "docs" / "reference"
 NOTICE = "<!-- Generated from the source by `make reference`. Do not edit. -->"
@@ -67,25 +68,6 @@ _TOPICS = {
     "Reports": "ErrorReport ErrorGroup TaskReport TaskStats Release JobStack StackFrame AuditRecord",
     "Django": "django.get_app django.task_options django.database_url",
     "Monitoring": "dashboard.dashboard otel.instrument sentry.instrument",
-}
-#: Members that exist for workers and brokers. Only the page's last list names them.
-_INTERNAL = {
-    "Dibs": ("broker", "declared", "hooks", "listeners", "read_result"),
-    "Job": ("of",),
-    "Prepared": ("message", "options"),
-    "Message": (
-        "crashes",
-        "is_suspect",
-        "returns",
-        "due",
-        "expires",
-        "unknown_since",
-        "error",
-        "keep",
-        "is_private",
-        "after_crash",
-        "after_failure",
-    ),
 }
 _RULES = """\
 The [errors](errors.md) have a page of their own. Any call raises `BadOption` or `BadName` for an invalid value.
@@ -140,7 +122,7 @@ def _api():
     yield "# Python API"
     yield "Most programs need only these names:"
     yield _table(["Name", "Use it to"], [_row(_name_link(name), purpose) for name, purpose in _MAIN.items()])
-    yield "The others follow by topic, and [a few are public only for compatibility](#public-only-for-compatibility)."
+    yield "The others follow by topic. A member that this page does not list is internal, and any version can change it."
     topics = _TOPICS | {"Results of a drain": "Outcome"}
     rows = [_row(topic, ", ".join(map(_name_link, names.split()))) for topic, names in topics.items()]
     yield _table(["Topic", "Names"], rows)
@@ -150,9 +132,6 @@ def _api():
     yield "## dibs.Outcome"
     yield "What `drain` and `advance` return for each run. It is one of these classes, whose `run` is a `Run`:"
     yield "\n".join(map(_outcome, [*dibs.Outcome.__args__, dibs.Run]))
-    yield "## Public only for compatibility"
-    yield "Workers and brokers use these members. They keep working, but new code rarely needs them."
-    yield "\n".join(f"- Members of `dibs.{name}`: {_names(members)}." for name, members in _INTERNAL.items())
 
 
 def _name_link(name):
@@ -206,7 +185,7 @@ def _class(kind):
     if is_raised and not _is_in_tree(kind):
         yield f"Subclass of {' and '.join(f'`{base.__name__}`' for base in kind.__bases__)}."
     fields = [line for base in owners for line in _fields(base)]
-    public = {member: node for member, node in methods.items() if _is_public(kind, member)}
+    public = {member: node for member, node in methods.items() if is_public(kind, member)}
     # The heading "Dibs.task" would have the same anchor as "dibs.Task".
     yield from _members("app" if kind is dibs.Dibs else name, fields, public)
 
@@ -262,10 +241,6 @@ def _is_property(node):
     return any(ast.unparse(decorator).endswith("property") for decorator in node.decorator_list)
 
 
-def _is_public(kind, member):
-    return not member.startswith("_") and member not in _INTERNAL.get(kind.__name__, ())
-
-
 def _fields(kind):
     """Yield the declared fields, and the attributes of `__init__` that have a `#:` comment."""
     lines, _ = _source(kind.__module__)
@@ -278,7 +253,7 @@ def _fields(kind):
         comment = " ".join(line[2:].strip() for line in reversed(list(above)))
         code = ast.unparse(node) if node in body else ast.unparse(node).removeprefix("self.").partition(" = ")[0]
         code = code.partition(" = msgspec.field(")[0]
-        if _is_public(kind, code.partition(":")[0]) and (comment or node in body):
+        if is_public(kind, code.partition(":")[0]) and (comment or node in body):
             yield f"- `{code}`: {_escape(comment)}" if comment else f"- `{code}`"
 
 

@@ -775,7 +775,7 @@ class Dibs:
 
     @property
     def url(self) -> str:
-        """The broker's URL, with its password. To show the broker, use `broker.location`."""
+        """The broker's URL. It includes the password, so do not log it."""
         return self._app_state.connection.url
 
     @sealed

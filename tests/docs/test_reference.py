@@ -2,9 +2,9 @@
 
 import re
 
+import dibs
 from tests.docs.reader import DOCS, ROOT
-
-COMPATIBILITY = "Public only for compatibility"
+from tests.interface import INTERNAL
 
 
 def read(page):
@@ -25,7 +25,7 @@ def documented_names():
         members = re.findall(r"(?m)^### \w+\.(\w+)", text)
         members += re.findall(r"(?m)^- `(\w+)", attributes) + re.findall(r"`(\w+)`", twins)
         names.update(f"{owner}.{member}" for member in members)
-    for owner, text in re.findall(r"`(dibs\.\w+)`: (.*)", parts["dibs.Outcome"] + parts[COMPATIBILITY]):
+    for owner, text in re.findall(r"`(dibs\.\w+)`: (.*)", parts["dibs.Outcome"]):
         names.update(f"{owner}.{member}" for member in re.findall(r"`(\w+)`", text))
     return names
 
@@ -50,11 +50,16 @@ def test_no_two_headings_have_the_same_anchor():
     assert {anchor for anchor in anchors if anchors.count(anchor) > 1} == set()
 
 
-def test_the_names_for_compatibility_come_last():
-    *others, last = sections("api.md")
+def test_an_internal_member_is_neither_listed_nor_in_the_reference():
+    internal = {f"dibs.{name}.{member}" for name, members in INTERNAL.items() for member in members}
+    listed = set((ROOT / "tests" / "interface.txt").read_text().split())
 
-    assert last == COMPATIBILITY
-    assert "dibs.Done" not in others
+    assert internal & (listed | documented_names()) == set()
+
+
+def test_every_internal_member_exists():
+    for name, members in INTERNAL.items():
+        assert set(members) <= set(dir(getattr(dibs, name)))
 
 
 def test_no_entry_only_repeats_the_rule_for_twins():
