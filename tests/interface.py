@@ -30,7 +30,7 @@ PUBLIC_NAMES = [
     *dibs.__all__,
     *(name for name in ("Chunk", "Prefix", "Secret", "StepInfo", "Stream", "step") if hasattr(dibs, name)),
 ]
-#: The members that only dibs' own packages use, although their names have no underscore. The reference omits them too.
+#: The members that only dibs' own packages use, although their names have no underscore. The reference omits them.
 INTERNAL = {
     "Dibs": ("broker", "declared", "hooks", "listeners", "read_result"),
     "Job": ("of",),

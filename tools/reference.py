@@ -122,7 +122,7 @@ def _api():
     yield "# Python API"
     yield "Most programs need only these names:"
     yield _table(["Name", "Use it to"], [_row(_name_link(name), purpose) for name, purpose in _MAIN.items()])
-    yield "The others follow by topic. A member that this page does not list is internal, and any version can change it."
+    yield "The others follow by topic. A member that is not listed here is internal, and any version can change it."
     topics = _TOPICS | {"Results of a drain": "Outcome"}
     rows = [_row(topic, ", ".join(map(_name_link, names.split()))) for topic, names in topics.items()]
     yield _table(["Topic", "Names"], rows)
