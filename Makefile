@@ -20,7 +20,7 @@ PROCESSES ?= 4
 MANY := --durations=10 -n $(PROCESSES) --dist loadfile --no-loadscope-reorder
 QUICK := -q -n 3 --dist worksteal --suite quick
 SHORT := -q $(MANY) --suite quick --suite servers
-RELEASED := dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 dibs-847c5f5d dibs-0.4.0 dibs-0.5.0 dibs-0.6.0
+RELEASED := dibs-0.1.0 dibs-0.2.0 dibs-0.3.0 dibs-847c5f5d dibs-0.4.0 dibs-0.5.0 dibs-0.6.0 dibs-0.7.0
 OLDER_DJANGO := django-5.2.20
 OLDER_SENTRY := sentry-2.78.0
 TWINE := twine-7.0.0
@@ -56,7 +56,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help quick test test-system check test-nightly test-thorough demo test-all test-compat $(NIGHTLY) $(THOROUGH) wine \
-	dibs-releases releases lint types docs dist reference bench format system programs servers python clean
+	dibs-releases newest-release releases lint types docs dist reference bench format system programs servers python clean
 
 help:
 	@sed -n 's/^\([a-z-]*\):.*## /  make \1\t/p' $(MAKEFILE_LIST) | expand -t 22
@@ -99,7 +99,7 @@ types: $(VENV)/.installed-dev # Check types with mypy (strict) and pyright
 docs: $(VENV)/.installed-dev # Build the site into docs/_build/html; a warning is an error
 	$(BIN)/python -m sphinx -W -n --keep-going -q -b html docs docs/_build/html
 
-test-compat: programs dibs-releases # Test upgrade and rollback with the newest release, and open the data of all
+test-compat: programs newest-release # Finish the data that the newest release has stored
 	$(PYTEST) -n 3 --suite compat $(ARGS)
 
 # The steps of `make test-nightly`.
@@ -107,7 +107,7 @@ test-compat: programs dibs-releases # Test upgrade and rollback with the newest 
 test-rest: programs $(VENV)/.installed-npm # Run more server tests, long ones, and those with other programs
 	$(PYTEST) $(MANY) --suite rest $(ARGS)
 
-test-older: programs dibs-releases # Test rollback to the older releases, and work beside them
+test-older: programs dibs-releases # Finish the data that each older release has stored
 	$(PYTEST) -n 3 --suite older $(ARGS)
 
 test-sweeps: programs # Run a sample of each sweep, and a few random programs
@@ -196,6 +196,9 @@ wine: $(VENV)/.installed-dev # Install Wine and Python for Windows
 dibs-releases: $(VENV)/.installed-dev # Install the released versions of dibs, from the git history
 	@for name in $(RELEASED); do tools/releases $$name || exit; done
 
+newest-release: $(VENV)/.installed-dev # Install only the last of them
+	@tools/releases $(lastword $(RELEASED))
+
 releases: programs wine dibs-releases # Install all other versions in advance; each step also installs its own
 	@for name in $(OLDER_DJANGO) $(OLDER_SENTRY) $(TWINE) $(UV) postgresql-$(NEWEST_POSTGRES); do \
 		tools/releases $$name || exit; done
@@ -205,7 +208,7 @@ dist: $(VENV)/.installed-dev # Build the source distribution and the wheel into 
 	rm -rf dist
 	$(BIN)/python -m tools.dist dist $(addprefix --repository ,$(REPOSITORY))
 
-reference: $(VENV)/.installed-dev ## Write the generated files: reference pages, public names and SQL fingerprints
+reference: $(VENV)/.installed-dev ## Write the generated files: reference pages and public names
 	$(BIN)/python -m tools.generate
 
 bench: servers ## Benchmark dibs and other queues, and write the benchmarks page (90 minutes)

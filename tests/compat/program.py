@@ -1,80 +1,67 @@
-"""A program written for version 0.1.0, which both versions run: `python -m tests.compat.program STEP [ARGUMENT…]`."""
+"""Runs one step for all features of a release: `python -m tests.compat.program STEP`. It prints JSON."""
 
-import datetime as dt
+import importlib
 import json
-import os
 import sys
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
 
-from dibs import Backoff, Dibs, Message, current_job
-from tests.support.evidence import record
+from tests.compat import report, shop
+from tests.compat.features import SINCE
+from tests.compat.shop import app
 
-FOLDER = Path(os.environ["DIBS_TEST_FOLDER"])
-WHEN = dt.datetime(2026, 1, 2, tzinfo=dt.UTC)
-app = Dibs(namespace=os.environ["DIBS_TEST_NAMESPACE"])
-app.queue("held")
+FEATURES = [
+    importlib.import_module(f"tests.compat.features.{name}")
+    for name, release in SINCE.items()
+    if shop.since(release) and (name != "sql_calls" or shop.BROKER == "postgres")
+]
 
+if not shop.IS_OLD:
+    from dibs import Limit
 
-def finish(key):
-    record(str(FOLDER / "evidence.tsv"), os.environ["DIBS_TEST_VERSION"], key)
-
-
-@app.task(name="work")
-def work(key: str, when: dt.datetime) -> int:
-    finish(key)
-    return when.year
-
-
-@app.task(name="fragile", retries=0)
-def fragile(key: str) -> None:
-    if not (FOLDER / "fixed").exists():
-        raise ValueError("not fixed")
-    finish(key)
+    @app.task(name="barrier", priority=0, limit=Limit("barrier", running=1))
+    def barrier() -> None:
+        """The newest job with keys, of the lowest priority. A job that has wrongly lost its wait starts before it."""
 
 
-@app.task(name="second_try", backoff=Backoff(first=0.1))
-def second_try(key: str) -> None:
-    if current_job().attempt == 1:
-        raise ValueError("first attempt")
-    finish(key)
+def call_each(name):
+    """Call the features side by side, because they mostly wait, and report the failures of all."""
+    with ThreadPoolExecutor(len(FEATURES)) as pool:
+        calls = [pool.submit(getattr(feature, name)) for feature in FEATURES if hasattr(feature, name)]
+    if failures := [call.exception() for call in calls if call.exception()]:
+        raise ExceptionGroup(name, failures)
 
 
-@app.consumer("plain")
-def listen(message: Message) -> None:
-    finish(message.text + message.headers["rest"])
+def expect_runs(*names):
+    """Wait until this version has run the jobs of these lists, and no others."""
+    expected = sorted(job for feature in FEATURES for name in names for job in getattr(feature, name, ()))
+    shop.wait_for(lambda: sorted(set(expected) - set(shop.noted("new"))), [])
+    barrier.enqueue().result(shop.TIMEOUT)
+    shop.expect(sorted(shop.noted("new")), expected)
 
 
-def store_ended():
-    work.using(id="done").enqueue("done", WHEN)
-    work.using(id="cancelled").enqueue("cancelled", WHEN).cancel()
-    fragile.using(id="dead").enqueue("dead")
+def find_unfinished():
+    """Return the ids of the unfinished and the dead jobs, apart from ticks."""
+    jobs = app.jobs(limit=1000).jobs
+    return {job.id for job in jobs if job.status not in {"done", "cancelled"} and "@" not in job.id}
 
 
-def store_waiting():
-    work.using(id="ready").enqueue("ready", WHEN)
-    work.using(id="delayed", delay=3, priority=9).enqueue("delayed", WHEN)
-    work.using(id="tomorrow", delay=86400).enqueue("tomorrow", WHEN)
-    work.using(id="paused", queue="held").enqueue("paused", WHEN)
-    work.using(id="withdrawn", delay=1).enqueue("withdrawn", WHEN).cancel()
-    app.send("plain", "pla", headers={"rest": "in"})
+def finish():
+    expect_runs("RUN_AT_ONCE")
+    app.control.resume("held")
+    call_each("finish")
+    expect_runs("RUN_AT_ONCE", "RUN_LATER")
+    shop.wait_for(find_unfinished, set() if shop.IS_SQL else {"state-retry", "state-tomorrow"})
 
 
-def produce(prefix):
-    """Enqueue 100 jobs of all kinds, and wait for their results."""
-    keys = [f"{prefix}-{number}" for number in range(100)]
-    jobs = [work.enqueue(key, WHEN) for key in keys[:30]]
-    jobs += app.enqueue_many(work.prepare(key, WHEN) for key in keys[30:70])
-    jobs += [work.using(delay=0.3, priority=number).enqueue(key, WHEN) for number, key in enumerate(keys[70:80])]
-    jobs += [second_try.enqueue(key) for key in keys[80:90]]
-    for key in keys[90:]:
-        app.send("plain", key, headers={"rest": ""})
-    return [job.result(timeout=120) for job in jobs]
-
-
-def statuses(*ids):
-    return [app.job(each).info().status for each in ids]
+def main(step):
+    if step == "report":
+        print(json.dumps(report.read()))
+    elif step == "finish":
+        finish()
+    else:
+        call_each(step)
+    app.close()
 
 
 if __name__ == "__main__":
-    print(json.dumps(globals()[sys.argv[1]](*sys.argv[2:])))
-    app.close()
+    main(sys.argv[1])

@@ -1,6 +1,5 @@
 """A backlog of the jobs of `batch_tasks.py`, and what became of them."""
 
-import sys
 from collections import Counter
 
 from dibs.worker.supervisor.prefetch import MOST
@@ -33,9 +32,9 @@ class Backlog:
         """Start a worker that has full batches."""
         return self._start(f"tests.crash.held_tasks:{app}", *options, module="tests.support.batching")
 
-    def start_unchanged(self, python=sys.executable):
+    def start_unchanged(self):
         """Start a worker that has its real timers."""
-        return self._start("tests.crash.batch_tasks:app", python=python)
+        return self._start("tests.crash.batch_tasks:app")
 
     def _start(self, app, *options, **program):
         return Worker(app, "-p", "1", *options, directory=self.folder / "logs", env=self.environment, **program)

@@ -186,14 +186,13 @@ def test_each_test_belongs_to_a_target(tests):
         assert left_out(set(all_steps()) - {target}), f"the proof does not notice that {target} is missing"
 
 
-def test_the_gate_has_the_newest_release_and_only_the_stored_data_of_older_ones(tests):
-    gate = [name for name, suite, _ in tests if suite == "compat"]
+def test_the_gate_has_the_data_of_the_newest_release_and_the_nightly_run_that_of_the_others(tests):
+    found = {name.partition("[")[2]: suite for name, suite, _ in tests if "what_a_release_stored" in name}
 
-    older = {name.partition("[")[2] for name in gate if NEWEST not in name}
-    assert older == {f"{each}-{broker}]" for each in BROKERS.keys() - {NEWEST} for broker in BROKERS[each]}
-    assert len(gate) > len(older)
-    for target in ("test-compat", "test-older"):
-        assert re.findall(r"dibs-([\w.]+)", planned(target).rpartition("for name in")[2]) == list(BROKERS)
+    suites = dict.fromkeys(BROKERS, "older") | {NEWEST: "compat"}
+    assert found == {f"{each}-{broker}]": suites[each] for each in BROKERS for broker in BROKERS[each]}
+    assert re.findall(r"releases dibs-([\w.]+)", planned("test-compat")) == [NEWEST]
+    assert re.findall(r"dibs-([\w.]+)", planned("test-older").rpartition("for name in")[2]) == list(BROKERS)
 
 
 def test_the_gate_has_each_feature_on_each_broker(tests):

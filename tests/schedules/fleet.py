@@ -2,7 +2,6 @@
 
 import random
 import signal
-import sys
 import time
 from collections import Counter
 from contextlib import ExitStack, closing
@@ -25,7 +24,7 @@ class Fleet(ExitStack):
         self.runs_file = folder / "runs"
         self.runs_file.write_text("")
 
-    def start(self, schedules="", *arguments, query="", python=sys.executable):
+    def start(self, schedules="", *arguments, query=""):
         env = {
             "DIBS_URL": self.app.url + query,
             "DIBS_TEST_NAMESPACE": self.app.namespace,
@@ -33,7 +32,7 @@ class Fleet(ExitStack):
             "DIBS_TEST_SCHEDULES": schedules,
         }
         command = ("tests.schedules.program:app", "-p", "1", *arguments)
-        return self.enter_context(Worker(*command, directory=self._folder / "logs", env=env, python=python))
+        return self.enter_context(Worker(*command, directory=self._folder / "logs", env=env))
 
     def runs(self):
         return Counter(self.runs_file.read_text().split())

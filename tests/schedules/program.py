@@ -1,4 +1,4 @@
-"""An app with schedules for real workers. The released version can import it too, and then has no schedules."""
+"""An app with schedules for real workers."""
 
 import os
 from pathlib import Path

@@ -126,12 +126,3 @@ def stage_fixture(world, monkeypatch):
 def on(*brokers):
     """Run a test only on these brokers."""
     return pytest.mark.parametrize("world", brokers, indirect=True)
-
-
-def tick_until(scheduler, condition):
-    def poll():
-        with suppress(BrokerBusy):  # a stalled worker holds the write lock
-            scheduler.poll()
-        return condition()
-
-    until(poll)

@@ -53,10 +53,9 @@ def slow_down_claims():
     def lock_slowly(table, connection, offer, *arguments):
         time.sleep(0.01)
         locked = lock_keys(table, connection, offer, *arguments)
-        has_spares = hasattr(offer, "wanted")
         if locked.busy:
-            note("busy", os.environ["DIBS_TEST_VERSION"])
-        if has_spares and not locked.seqs.isdisjoint(list(offer.jobs)[offer.wanted :]):
+            note("busy")
+        if not locked.seqs.isdisjoint(list(offer.jobs)[offer.wanted :]):
             note("spare")
         return locked
 
@@ -64,7 +63,6 @@ def slow_down_claims():
         time.sleep(0.01)
         if Path(os.environ["DIBS_TEST_FOLDER"], f"kill-{os.getpid()}").exists():
             os.kill(os.getpid(), signal.SIGKILL)
-        note("claim", os.environ["DIBS_TEST_VERSION"])
         return hold(table, connection, *arguments)
 
     PostgresGateTable.lock_keys, PostgresGateTable.hold = lock_slowly, hold_slowly

@@ -1,11 +1,9 @@
 """Real workers on PostgreSQL whose claims collide, and the check of what their tasks have recorded."""
 
 import itertools
-import sys
 from collections import Counter, defaultdict
 from contextlib import ExitStack, closing
 
-from tests.compat.releases import PYTHONS
 from tests.support.colliding_app import BURST, QUEUES, RATE, SHARED, make_app
 from tests.support.evidence import events
 from tests.support.waiting import until
@@ -42,18 +40,15 @@ class CollidingFleet(ExitStack):
         self._waves = 0
         self._queues = itertools.cycle(QUEUES)
 
-    def start(self, version="new"):
-        """Start a worker of this version, or of a release. Workers serve the queues in turn."""
-        env = {"DIBS_URL": self._url, "DIBS_TEST_FOLDER": str(self._folder), "DIBS_TEST_VERSION": version}
-        python = sys.executable
-        if version != "new":
-            python, env["PYTHONPATH"] = PYTHONS[version], ""
+    def start(self):
+        """Start a worker. Workers serve the queues in turn."""
+        env = {"DIBS_URL": self._url, "DIBS_TEST_FOLDER": str(self._folder)}
         arguments = f"{_PROGRAM}:app", "-p", "1", "-c", "2", "--queue", next(self._queues)
-        worker = Worker(*arguments, directory=self._folder / "logs", env=env, python=python, module=_PROGRAM)
+        worker = Worker(*arguments, directory=self._folder / "logs", env=env, module=_PROGRAM)
         return self.enter_context(worker)
 
-    def count(self, kind, key=None):
-        return sum(key in {None, event.key} for event in self._events(kind))
+    def count(self, kind):
+        return len(self._events(kind))
 
     def check_priorities(self):
         """Enqueue urgent jobs behind others. Only those that a claim has already locked may be overtaken."""
@@ -102,10 +97,6 @@ class CollidingFleet(ExitStack):
             assert task != "ordered" or numbers == sorted(numbers)
             assert task != "daily" or len(numbers) <= BURST
         self._check_rate()
-
-    def repeated(self):
-        """Return the jobs that started more than once."""
-        return [job for job, count in Counter(event.key for event in self._events("start")).items() if count > 1]
 
     def _check_rate(self):
         grants = self._world.sql("SELECT earliest, latest FROM grants WHERE task = 'rated' ORDER BY latest")

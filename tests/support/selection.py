@@ -82,8 +82,7 @@ def suite_of(item):
         return None
     is_nightly = not NIGHTLY.isdisjoint(lines_for(item))
     if folder == "compat":
-        is_in_gate = _parameters(item).get("release") == NEWEST or item.path.name == "test_stored_data.py"
-        return "compat" if is_in_gate and not is_nightly else "older"
+        return "compat" if _parameters(item).get("release") == NEWEST and not is_nightly else "older"
     marks = {mark.name for mark in item.iter_markers()}
     for name in _SUITE_MARKS:
         if name in marks:

@@ -1,0 +1,69 @@
+"""An order whose first job waits for a retry, one whose first job was killed, and fair turns."""
+
+from dibs import Limit, Retry
+from tests.compat import shop
+from tests.compat.shop import HOUR, IS_OLD, app, expect, named, wait_for_status
+
+books = Limit("books", ordered=True).by("account")
+
+
+@app.task(limit=books)
+def book(account: str) -> None:
+    shop.run()
+    if IS_OLD:
+        raise Retry(delay=HOUR)
+
+
+@app.task(limit=books)
+def audit(account: str) -> None:
+    shop.run_or_hang()
+
+
+@app.task(fair="customer", queue="held")
+def load(customer: str) -> None:
+    shop.run()
+
+
+@app.task(fair="customer")
+def preview(customer: str) -> None:
+    shop.run()
+
+
+def store():
+    named(book, "order-a-1").enqueue("a")
+    shop.wait_for_retry("order-a-1")
+    named(book, "order-a-2", priority=9).enqueue("a")
+    named(preview, "order-preview").enqueue("large")
+    wait_for_status("done", "order-preview")
+    for job in ("large-1", "large-2", "large-3", "small-1"):
+        named(load, f"order-turn-{job}").enqueue(job.partition("-")[0])
+
+
+def start_long_runs():
+    audit.using(id="order-b-1").enqueue("b")
+    shop.wait_for_start("order-b-1")
+    named(book, "order-b-2", priority=9).enqueue("b")
+
+
+def store_without_worker():
+    named(book, "order-a-3").enqueue("a")
+
+
+def meet():
+    book.using(id="order-a-4", priority=9).enqueue("a")
+    load.using(id="order-turn-small-2").enqueue("small")
+
+
+RUN_AT_ONCE = ["order-b-1", "order-b-2"]
+ACCOUNT = [f"order-a-{number}" for number in (1, 2, 3, 4)]
+TURNS = [f"order-turn-{job}" for job in ("large-1", "small-1", "large-2", "small-2", "large-3")]
+
+
+def finish():
+    expect(app.control.retry("order-a-1"), 1)
+    wait_for_status("done", *ACCOUNT, *TURNS)
+    expect([shop.noted("new", "order-a"), shop.noted("new", "order-b")], [ACCOUNT, RUN_AT_ONCE])
+    expect(shop.noted("new", "order-turn")[-1], "order-turn-large-3")
+
+
+RUN_LATER = [*ACCOUNT, *TURNS]
