@@ -16,6 +16,8 @@ def read():
         "jobs": _without({job: app.job(job).info() for job in shop.noted("named")}, *unknown),
         "queues": _without(queues, "consumers", "forecast"),
     }
+    if IS_SQL:  # RabbitMQ stores no sums
+        found["charts"] = app.broker.ledger.minutes(app.job("state-done").info().enqueued)
     if since("0.2.0"):
         found["dead"] = sorted(app.control.dead(), key=lambda letter: letter.message.id)
         found["schedules"] = _without(list(app.schedules), "status", "error")

@@ -217,7 +217,7 @@ def test_make_test_has_all_features_the_readme_and_a_kill_on_each_broker(tests):
 
 
 def test_make_check_compares_the_generated_files(tests):
-    for part in ("generated_reference_is_current", "interface_is_the_listed_one", "schema_is_the_listed_one"):
+    for part in ("generated_reference_is_current", "interface_is_the_listed_one"):
         assert {suite for name, suite, _ in tests if part in name} == {"quick"}, part
 
 

@@ -26,7 +26,7 @@ def index(page: int, text: str) -> str:
 
 def store():
     render.using(id="unique-first").enqueue(1, "first")
-    shop.note("merged", render.enqueue(1, "second").id)
+    render.using(id="unique-merged").enqueue(1, "second")
     render.using(id="unique-own-key", key="mine").enqueue(2, "first")
     if HAS_DEBOUNCE:
         index.using(id="unique-debounced").enqueue(1, "first")
@@ -40,19 +40,21 @@ def start_long_runs():
 
 def store_without_worker():
     named(render, "unique-alone").enqueue(3, "first")
-    shop.note("merged", render.enqueue(3, "second").id)
+    render.using(id="unique-merged-alone").enqueue(3, "second")
 
 
 def meet():
-    for call in (render.prepare(1, "new"), render.using(key="mine").prepare(4, "new"), render.prepare(3, "new")):
-        shop.note("merged", app.enqueue_many([call])[0].id)
+    render.using(id="unique-new").enqueue(1, "new")
+    render.using(id="unique-new-own-key", key="mine").enqueue(4, "new")
+    render.using(id="unique-new-alone").enqueue(3, "new")
 
 
 RUN_AT_ONCE = ["unique-running"]
 
 
 def finish():
-    expect([result(call) for call in shop.noted("merged")], ["first"] * 5)
+    calls = "merged", "merged-alone", "new", "new-own-key", "new-alone"
+    expect([result(f"unique-{call}") for call in calls], ["first"] * 5)
     if HAS_DEBOUNCE:
         expect(app.control.retry("unique-debounced"), 1)
         expect(result("unique-debounced"), "last")
