@@ -1,9 +1,7 @@
 """What operators look back on. On SQLite and PostgreSQL, the test ages it by three days between the workers."""
 
 import time
-from contextlib import closing
 
-from dibs import Dibs
 from tests.compat import shop
 from tests.compat.features import flows
 from tests.compat.shop import HOUR, IS_SQL, app, expect, named, result, since
@@ -24,12 +22,6 @@ def start_long_runs():
     send.using(id="history-running").enqueue([])
     shop.wait_for_start("history-running")
     shop.wait_for(lambda: bool(app.control.stack("history-running").frames), True)
-
-
-def meet():
-    """An app without a namespace and without this queue needs that record to see the job."""
-    with closing(Dibs(namespace=app.namespace)) as bare:
-        expect([job.id for job in bare.jobs(task=send.name, status="done").jobs], ["history-flow"])
 
 
 RUN_AT_ONCE = ["history-running"]

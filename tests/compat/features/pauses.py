@@ -4,7 +4,7 @@ from tests.compat import shop
 from tests.compat.shop import HOUR, IS_SQL, app, named
 
 
-@app.task(unique="number")
+@app.task(unique="number", queue="timed")  # under a leader of 0.3.0, its jobs are delayed every 30 seconds
 def invoice(number: int) -> None:
     shop.run()
 
