@@ -82,7 +82,9 @@ def test_a_catalog_that_was_replaced_is_read_again(connect):
 def test_schedulers_read_only_the_registration_of_a_new_worker(connect, postgres_world, monkeypatch):
     monkeypatch.setattr(scheduler, "_READERS", 100)
     *fleet, new = [scheduler.SqlScheduler(connect(), registration(number), prefix="") for number in range(8)]
-    postgres_world.sql("INSERT INTO dibs.dibs_schedules (namespace, name, declared, record) VALUES ('', 's', 0, '')")
+    postgres_world.sql(
+        "INSERT INTO dibs.dibs_schedules (namespace, schedule, declared, record) VALUES ('', 's', 0, '')"
+    )
     for each in [*fleet, *fleet, new]:
         each.poll()
     loaded = spy(monkeypatch, PostgresConnection, "load")

@@ -17,9 +17,17 @@ def sql(world, statement):
 
 def find_empty(world):
     """Return the names of dibs' tables that have no row."""
+    return {name for (name,) in sql(world, " UNION ".join(map(_IF_EMPTY.format, _names(world))))}
+
+
+def read_all(world):
+    """Return the rows of each table."""
+    return {name: sorted(map(repr, sql(world, f"SELECT * FROM {name}"))) for name in _names(world)}
+
+
+def _names(world):
     listing = {
         "postgres": "SELECT tablename FROM pg_tables WHERE schemaname = 'dibs'",
         "sqlite": "SELECT name FROM sqlite_schema WHERE type = 'table'",
     }
-    names = [name for (name,) in sql(world, listing[world.name])]
-    return {name for (name,) in sql(world, " UNION ".join(map(_IF_EMPTY.format, names)))}
+    return [name for (name,) in sql(world, listing[world.name])]

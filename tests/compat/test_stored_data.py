@@ -81,7 +81,10 @@ class Upgrade:
         assert world.name == "rabbitmq" or tables.find_empty(world) <= MAY_BE_EMPTY
 
     def compare_reports(self):
-        stored, read = (json.loads(each.python("-m", PROGRAM, "report")) for each in (self._old, self._reader))
+        stored = json.loads(self._old.python("-m", PROGRAM, "report"))
+        if self._world.name == "postgres":
+            self._reader.dibs("migrate")
+        read = json.loads(self._reader.python("-m", PROGRAM, "report"))
         for part in stored:
             assert with_the_fields_of(stored[part], read[part]) == stored[part], part
 

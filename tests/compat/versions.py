@@ -22,6 +22,10 @@ class Version:
         command = [self._python, *arguments]
         return subprocess.run(command, env=self._env, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
 
+    def talk_to(self, *arguments):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        return subprocess.Popen([self._python, *arguments], env=self._env, cwd=ROOT, text=True, **pipes)
+
     def dibs(self, *arguments):
         return self.python("-m", "dibs", *arguments)
 

@@ -7,7 +7,6 @@ import pytest
 from msgspec.structs import replace
 
 from dibs import Cancelled, Dead, Dibs, Done, Released, RetryIn, UnknownJob
-from dibs.brokers.sql.consumer import pruner
 from dibs.brokers.tables import journal
 from dibs.errors import ReceiptLost
 from dibs.ledger.job_info import Note
@@ -166,25 +165,22 @@ def test_a_journal_is_deleted_with_its_job_and_a_new_job_with_the_id_has_none(ap
 
 
 @pytest.mark.parametrize("world", ["memory", "sqlite", "postgres"], indirect=True)
-def test_the_entries_that_an_older_version_has_left_reach_no_reader_and_are_swept(app, monkeypatch):
-    monkeypatch.setattr(pruner, "_AT_ONCE", 2)
+def test_the_entries_that_an_older_version_has_left_reach_no_reader(app):
     app.queue("a")
     with closing(app.broker.consume(["a"], limit=1)) as consumer:
-        start(app, consumer, id="gone 3 is kept").write("kept").settle(done())
-        entries = app.broker.ledger.journal("gone 3 is kept")
+        start(app, consumer, id="other").write("kept").settle(done())
+        entries = app.broker.ledger.journal("other")
     with app.broker._engine.session() as session, session.write():
-        for job_id in ("gone 1", "gone 2", "gone 3", "gone 4", "j"):
-            journal.add(session.connection, job_id, entries)
+        journal.add(session.connection, "j", entries)
     app.broker.send([job("a", id="j")])
     reader = Follower(app.job("j"))
     reader.poll()
 
     with closing(app.broker.consume(["a"], limit=1)) as consumer:
         next_run(consumer).write("new").settle(done())
-        until(lambda: not consumer.receive(0) and count_entries(app) == 4)
 
     assert (reader.finish(), reader.chunks) == (["new"], [(0, ["new"])])
-    assert read(app.job("gone 3 is kept")) == ["kept"]
+    assert read(app.job("other")) == ["kept"]
 
 
 @pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)

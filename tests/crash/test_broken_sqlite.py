@@ -250,7 +250,7 @@ def test_a_worker_that_was_overtaken_by_a_migration_ends_and_loses_nothing(stage
     until(lambda: len(stage.events("end")) == 1)
 
     with closing(sqlite3.connect(stage.world.path)) as connection, connection:
-        connection.execute("UPDATE dibs_meta SET version = version + 1")
+        connection.execute("UPDATE dibs_meta SET version = version + 1, oldest = oldest + 1")
     with pytest.raises(
         StoreGone, match=rf"changed to schema version {SCHEMA_VERSION + 1} while it was open.*Restart it"
     ):
@@ -260,7 +260,9 @@ def test_a_worker_that_was_overtaken_by_a_migration_ends_and_loses_nothing(stage
     for worker in (busy, idle):
         assert_ended_once_and_for_all(worker, f"changed to schema version {SCHEMA_VERSION + 1}")
     with closing(sqlite3.connect(stage.world.path)) as connection, connection:
-        connection.execute("UPDATE dibs_meta SET version = version - 1")  # as the new version's workers would find it
+        connection.execute(
+            "UPDATE dibs_meta SET version = version - 1, oldest = oldest - 1"
+        )  # as the new version's workers would find it
     stage.worker("-p", "1")
     stage.enqueue("work", "after")
     until(lambda: {event.key for event in stage.events("end")} == {"held", "before", "after"})

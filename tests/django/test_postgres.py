@@ -6,6 +6,7 @@ from psycopg.conninfo import conninfo_to_dict
 from dibs.brokers import read
 from dibs.brokers.postgres import url_options
 from dibs.django.databases import url_of
+from tests.support.older_schemas import make_older
 
 ENGINE = "django.db.backends.postgresql"
 
@@ -39,6 +40,15 @@ def test_dibs_connects_as_django_does(database, conninfo):
     address = read(url_of("default", {"ENGINE": ENGINE, **database}))
 
     assert url_options.for_libpq(address) == conninfo_to_dict(conninfo)
+
+
+def test_djangos_migrate_migrates_an_older_schema(site, postgres_world):
+    postgres_world.open().queues()
+    make_older(postgres_world)
+
+    site.shell('call_command("migrate", run_syncdb=True)')
+
+    assert postgres_world.open().queues() == []
 
 
 def test_jobs_are_part_of_the_transaction_and_other_writes_follow_it(site):

@@ -250,7 +250,7 @@ def test_an_unknown_zone_and_a_damaged_row_stop_no_other_schedule(stage, caplog)
     definition = replace(stored(app)["zone"].definition, times=("* * * * *", "Mars/Olympus"))
     app.broker.schedules.change([Put("zone", definition, 0)])
     with closing(sqlite3.connect(app.broker.location)) as connection, connection:
-        connection.execute("UPDATE dibs_schedules SET record = '[' WHERE name = 'damaged'")
+        connection.execute("UPDATE dibs_schedules SET record = '[' WHERE schedule = 'damaged'")
 
     stage.tick(app, minutes=1)
 

@@ -21,6 +21,7 @@ def connect(
     handover_timeout: float = 30.0,
     may_declare: bool = True,
     may_create: bool = True,
+    may_migrate: bool = False,
     own_queues: Collection[str] | None = None,
 ) -> Broker:
     """Return the broker that `url` names. Nothing is opened before its first use.
@@ -31,6 +32,7 @@ def connect(
         handover_timeout: the most seconds that `send` waits for the broker.
         may_declare: False declares no queues or exchanges, for RabbitMQ users who lack that permission.
         may_create: False makes a missing SQLite file or PostgreSQL schema an error.
+        may_migrate: migrate an older PostgreSQL schema, as a worker does. Every process migrates an SQLite file.
         own_queues: if given, the broker is an app's. It then hides the queues of other apps that share its
             database, but never these, nor those that it declares.
 
@@ -43,6 +45,7 @@ def connect(
         handover_timeout=handover_timeout,
         may_declare=may_declare,
         may_create=may_create,
+        may_migrate=may_migrate,
         own_queues=own_queues,
     )
     return SCHEMES[address.scheme].connect(address, settings)

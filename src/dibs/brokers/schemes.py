@@ -23,6 +23,7 @@ class BrokerSettings(msgspec.Struct, frozen=True, kw_only=True):
     handover_timeout: float
     may_declare: bool
     may_create: bool
+    may_migrate: bool
     own_queues: Collection[str] | None
 
 
@@ -108,7 +109,12 @@ def _connect_postgres(address: Address, settings: BrokerSettings) -> Broker:
     from dibs.brokers.postgres.engine import PostgresEngine  # noqa: PLC0415
     from dibs.brokers.sql.broker import SqlBroker  # noqa: PLC0415
 
-    engine = PostgresEngine(address, handover_timeout=settings.handover_timeout, may_create=settings.may_create)
+    engine = PostgresEngine(
+        address,
+        handover_timeout=settings.handover_timeout,
+        may_create=settings.may_create,
+        may_migrate=settings.may_migrate,
+    )
     return SqlBroker(engine, namespace=settings.namespace, own_queues=settings.own_queues)
 
 

@@ -41,6 +41,7 @@ GROUPS = {
     },
     "Maintain a broker": {
         "doctor": "find problems and suggest fixes",
+        "migrate": "bring the stored data up to this version",
         "schema": "print the SQL for PostgreSQL's schema",
         "move": "move jobs to another broker",
     },

@@ -112,7 +112,7 @@ findings on SQLite:
 findings on PostgreSQL:
   no-tables           the database has no schema of dibs
   newer-schema        a newer version of dibs has changed the schema
-  older-schema        the schema lacks parts that this version of dibs needs
+  older-schema        the schema must be migrated, or lacks parts
   missing-rights      the role lacks a privilege on the schema or its tables
   missing-functions   the tables were copied without dibs' functions
   missing-keys        a restore has left out primary keys or unique constraints

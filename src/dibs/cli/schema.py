@@ -1,4 +1,4 @@
-"""`dibs schema`: the SQL with which an administrator creates dibs' tables in PostgreSQL."""
+"""`dibs schema`: the SQL with which an administrator creates or migrates dibs' tables in PostgreSQL."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from dibs.cli.input.arguments import add_broker, open_app
 from dibs.errors import UsageError
 
 DESCRIPTION = """\
-Print the SQL that creates dibs' schema in PostgreSQL and lets a role use it.
-You need it only if that role may not create anything. It creates only what is
-missing, so run it again after each upgrade. This command does not connect.
+Print the SQL that creates or migrates dibs' schema in PostgreSQL, and lets a
+role use it. You need it only if that role does not own the schema. It is the
+SQL of dibs migrate, and does no harm twice. This command does not connect.
 The SQL is too long for an argument of psql -c, so use a pipe or a file.
 """
 EPILOG = """\

@@ -66,6 +66,8 @@ class LazyBroker:
         self._has_warned = False
         #: True for a command without an app, which shows the queues of every namespace in an SQLite file.
         self.shows_all_apps = False
+        #: True in a worker's executors, whose start hooks run before the worker connects, and for `dibs migrate`.
+        self.may_migrate = False
         #: The directory of the default file. None is the working directory.
         self.home: str | None = None
         #: The given URL, resolved against the working directory of that moment.
@@ -184,6 +186,7 @@ class LazyBroker:
             handover_timeout=self._handover_timeout,
             may_declare=self._may_declare,
             may_create=is_named if self._may_create is None else self._may_create,
+            may_migrate=self.may_migrate,
             own_queues=None if self.shows_all_apps else (),
         )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from contextlib import closing
 from typing import Any
 
 from django.apps import AppConfig
@@ -10,6 +11,8 @@ from django.core import checks
 from django.db.models.signals import post_migrate
 
 from dibs import DibsError
+from dibs.brokers import connect
+from dibs.client.state import state_of
 from dibs.django.checkpoints import supply_checkpoints
 from dibs.django.checks import check_annotations, check_databases, check_project, check_schedules
 from dibs.django.config import HAS_BACKPORT, entries, is_dibs, read_config
@@ -48,10 +51,14 @@ class DibsConfig(AppConfig):
 
 
 def _create_tables(using: str, **_: object) -> None:
-    """Prepare a shared database now. Inside a request's transaction, dibs could not open it for reading."""
+    """Prepare a shared database now. Inside a request's transaction, dibs could not open or migrate it."""
     for alias in filter(is_dibs, entries()):
         if (config := read_config(alias)).is_shared and config.database == using:
             try:
-                app_for(alias).control.workers()
+                app = app_for(alias)
+                if (address := state_of(app).connection.locate(config.url)).default_port:
+                    with closing(connect(address, may_migrate=True)) as broker:
+                        broker.paused_tasks()
+                app.control.workers()
             except DibsError as error:
-                log.warning("tables of dibs were not created database=%s error=%s", using, error)
+                log.warning("tables of dibs were not created or migrated database=%s error=%s", using, error)

@@ -190,20 +190,6 @@ class Defect(msgspec.Struct, frozen=True, kw_only=True):
     repair: str = ""
 
 
-class OutdatedEnqueue(msgspec.Struct, frozen=True, kw_only=True):
-    """The SQL function `dibs_enqueue` still behaves as in an older version."""
-
-    #: Its owner; None if even that role may not replace it.
-    owner: str | None
-    #: Whether this session may.
-    may_replace: bool
-
-    @property
-    def who(self) -> str:
-        """The roles that may replace it, in words."""
-        return "a superuser" if self.owner is None else f"the role {self.owner!r} or a superuser"
-
-
 class PostgresDiagnostics(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a PostgreSQL server, and of dibs' schema in it."""
 
@@ -217,11 +203,10 @@ class PostgresDiagnostics(msgspec.Struct, frozen=True, kw_only=True):
     known_schema: int
     #: Whether dibs has ever been installed in this schema.
     has_tables: bool
-    #: The tables, columns, indexes and functions that this dibs would add.
+    #: The tables, indexes and functions that this dibs would add.
     missing: list[str] = []
     #: Whether the role may add them.
     may_install: bool
-    outdated_enqueue: OutdatedEnqueue | None = None
     #: The rights that the role lacks, as in "INSERT on dibs_calls".
     denials: list[str] = []
     #: The role may read everything, and write nothing.

@@ -7,7 +7,7 @@ from contextlib import closing
 from dibs.brokers.flows.cancellation import Cancellation
 from dibs.brokers.flows.records import following
 from dibs.brokers.flows.table import FlowTable
-from dibs.brokers.tables.schema import FLOW_ADDITIONS
+from dibs.brokers.tables import schema
 from tests.brokers.flows.model import fan_out
 from tests.support.flow_tables import member
 
@@ -33,7 +33,7 @@ def test_a_cancel_releases_nothing_and_ends_with_the_last_running_input():
     for seed in range(80):
         dice = random.Random(seed)
         with closing(sqlite3.connect(":memory:")) as connection:
-            connection.executescript(";".join(FLOW_ADDITIONS.values()))
+            schema.create(connection)
             table, cancellation = FlowTable(connection), Cancellation(["last", "unknown"])
             table.apply(random_flow(dice))
 

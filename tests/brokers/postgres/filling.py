@@ -1,7 +1,7 @@
 """Fills a database with many jobs by SQL, which is far faster than running them."""
 
 _FILL = """
-INSERT INTO dibs.dibs_queues (name) VALUES ('mail'), ('rare') ON CONFLICT DO NOTHING;
+INSERT INTO dibs.dibs_queues VALUES ('mail', 0), ('rare', 0) ON CONFLICT DO NOTHING;
 INSERT INTO dibs.dibs_calls (id, task, enqueued, body, headers)
 SELECT 'job' || lpad(n::text, 9, '0'), 'task' || n % 3, {now} - 60000, '{{}}',
        CASE WHEN n % 4 = 0 THEN '{{"dibs-tags":{{"shop":"s' || n % 400 || '"}}}}' END

@@ -103,7 +103,7 @@ def test_a_claim_does_not_overtake_a_requeued_job(backlog):
 
 
 def test_a_claim_that_goes_ahead_starts_no_job_of_a_paused_task(backlog):
-    backlog.world.sql("INSERT INTO dibs.dibs_pauses (namespace, task, since) VALUES ('', 't1', %s)", [now_ms()])
+    backlog.world.sql("INSERT INTO dibs.dibs_pauses (namespace, name, since) VALUES ('', 't1', %s)", [now_ms()])
     backlog.settle_and_ask()
 
     assert [each.message.task for each in receive(backlog.consumer, BATCH)] == ["t0"] * BATCH

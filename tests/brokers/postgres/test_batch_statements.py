@@ -164,7 +164,7 @@ def test_a_large_claim_returns_only_the_jobs_of_its_queue(new_clerk, others):
 def test_a_large_claim_delivers_each_job_once_and_none_from_a_gap_of_any_size(new_clerk):
     clerk = new_clerk()
 
-    for gap in range(20):  # dibs_calls_of_1 reads two jobs in another way from a gap of 1, and again from 15
+    for gap in range(20):  # dibs_calls_of reads two jobs in another way from a gap of 1, and again from 15
         first, last = messages(2)
         clerk.send([first, *messages(gap, due=now_ms() + HOUR * 1000), last])
 

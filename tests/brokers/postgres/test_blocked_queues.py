@@ -16,7 +16,7 @@ def count_depths(postgres_world):
     """A job waits for a key in "a", and 200 empty queues have had one. Return a function that does the upkeep."""
     with closing(Dibs(postgres_world.url)) as app:
         app.task(name="call", queue="a", limit=Limit("api", running=1))(lambda: None).enqueue()
-    postgres_world.sql("SELECT dibs.dibs_note_blocked_1(ARRAY(SELECT 'e' || generate_series(1, 200)) || 'a'::text)")
+    postgres_world.sql("SELECT dibs.dibs_note_blocked(ARRAY(SELECT 'e' || generate_series(1, 200)) || 'a'::text)")
     with postgres_world.open()._engine.session() as session:
         yield lambda: list(depths.PostgresDepths(session)._count({Begun(0, "a")}))
 
@@ -29,7 +29,7 @@ def test_empty_queues_are_no_longer_woken(postgres_world, count_depths):
 
 def test_a_queue_stays_listed_while_another_transaction_parks_a_job(postgres_world, count_depths):
     with closing(postgres_world.connect(autocommit=False)) as parking:
-        parking.execute("SELECT dibs.dibs_note_blocked_1(ARRAY['e1'])")
+        parking.execute("SELECT dibs.dibs_note_blocked(ARRAY['e1'])")
 
         count_depths()
 

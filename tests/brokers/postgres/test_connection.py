@@ -14,7 +14,7 @@ from dibs.brokers.postgres.errors import ConnectionLost, Refused
 from dibs.brokers.postgres.libpq.binding import bind
 from tests.support.proxy import Proxy
 
-ADD = "INSERT INTO dibs_queues (name) VALUES (?)"
+ADD = "INSERT INTO dibs_queues VALUES (?, 0)"
 NAMES = "SELECT name FROM dibs_queues ORDER BY name"
 SETTINGS = "SELECT current_setting('transaction_isolation'), current_setting('synchronous_commit')"
 
@@ -112,7 +112,7 @@ def test_statements_are_prepared_only_on_a_direct_connection(url):
 def test_a_snapshot_does_not_see_later_commits(postgres_world, url):
     with connected(url) as connection, connection.transaction(is_snapshot=True):
         before = connection.execute(NAMES).fetchall()
-        postgres_world.sql("INSERT INTO dibs.dibs_queues (name) VALUES ('later')")
+        postgres_world.sql("INSERT INTO dibs.dibs_queues VALUES ('later', 0)")
 
         assert connection.execute(NAMES).fetchall() == before == []
 
@@ -125,12 +125,12 @@ def test_the_server_ends_the_transaction_of_a_frozen_client(postgres_world, url,
         with connection.transaction():
             connection.execute(ADD, ("contested",))
             connection.flush()
-            postgres_world.sql("INSERT INTO dibs.dibs_queues (name, paused) VALUES ('contested', 1)")
+            postgres_world.sql("INSERT INTO dibs.dibs_queues (name, is_paused) VALUES ('contested', 1)")
 
     with connected(url) as connection, pytest.raises(ConnectionLost):
         freeze()
 
-    assert postgres_world.sql("SELECT paused FROM dibs.dibs_queues") == [(1,)]
+    assert postgres_world.sql("SELECT is_paused FROM dibs.dibs_queues") == [(1,)]
 
 
 def test_a_silent_server_ends_the_wait(postgres_world):

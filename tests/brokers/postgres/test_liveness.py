@@ -133,7 +133,7 @@ def test_a_worker_that_was_taken_for_dead_loses_its_job_and_joins_again(postgres
     with pytest.raises(ReceiptLost):
         holder.settle([(delivery, Done(b"1"))])
     assert (holder.lost(), again.returns, status(postgres_world, again)) == ((), 1, "running")
-    assert postgres_world.sql("SELECT worker, running FROM dibs.dibs_limits") == [(3, 3)]
+    assert postgres_world.sql("SELECT declared_by, running FROM dibs.dibs_limits") == [(3, 3)]
 
 
 def test_a_worker_that_freezes_while_it_is_sent_its_jobs_is_disconnected(postgres_world):

@@ -87,7 +87,9 @@ def test_an_idle_scheduler_among_many_workers_rarely_reads_them(postgres_world, 
     schedulers = [SqlScheduler(each, Registration(started=0, queues=("a",)), prefix="") for each in sessions]
     for scheduler in schedulers:
         scheduler.poll()
-    postgres_world.sql("INSERT INTO dibs.dibs_schedules (namespace, name, declared, record) VALUES ('', 's', 0, '')")
+    postgres_world.sql(
+        "INSERT INTO dibs.dibs_schedules (namespace, schedule, declared, record) VALUES ('', 's', 0, '')"
+    )
 
     _, rows = cost(sessions[-1], lambda: [schedulers[-1].poll() for _ in range(20)])
 

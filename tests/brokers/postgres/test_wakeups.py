@@ -42,7 +42,7 @@ def test_of_the_transactions_that_begin_together_one_notifies_and_none_waits(pos
         (slot,) = second.execute("SELECT floor(date_part('epoch', now()) * 100)::bigint % 1000000").fetchone()
         first.execute("SELECT pg_advisory_lock(hashtext('dibsqa'), %s::integer)", [slot])
 
-        second.execute("SELECT dibs.dibs_wake_1('a'), dibs.dibs_wake_1('b')")
+        second.execute("SELECT dibs.dibs_wake_uncounted('a'), dibs.dibs_wake_uncounted('b')")
         second.commit()
 
     assert heard_before_a_last_word(postgres_world, listener) == ["qb"]
@@ -51,7 +51,7 @@ def test_of_the_transactions_that_begin_together_one_notifies_and_none_waits(pos
 def test_a_long_transaction_takes_one_lock_and_notifies_once(postgres_world, listener):
     with closing(postgres_world.connect(autocommit=False)) as caller:
         for _ in range(3):
-            caller.execute("SELECT dibs.dibs_wake_1('a'), pg_sleep(0.011)")
+            caller.execute("SELECT dibs.dibs_wake_uncounted('a'), pg_sleep(0.011)")
 
         locks = caller.execute("SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()")
         assert locks.rowcount == 1
@@ -66,7 +66,7 @@ def test_notifications_that_fail_cost_no_outcome_and_delay_only_the_first(postgr
         postgres_world.sql("""
             CREATE SEQUENCE public.tries;
             GRANT USAGE ON SEQUENCE public.tries TO PUBLIC;
-            CREATE OR REPLACE FUNCTION dibs.dibs_wake_waiters_1() RETURNS void LANGUAGE plpgsql
+            CREATE OR REPLACE FUNCTION dibs.dibs_wake_waiters() RETURNS void LANGUAGE plpgsql
             AS $$ BEGIN PERFORM nextval('public.tries'); RAISE program_limit_exceeded; END $$
         """)  # as when the server's queue of notifications is full
 

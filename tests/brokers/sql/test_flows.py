@@ -1,6 +1,5 @@
-"""What the SQL broker adds to flows: exact counts, taken ids, pruning, moves, and catching up."""
+"""What the SQL broker adds to flows: exact counts, taken ids, pruning and moves."""
 
-import sqlite3
 import tracemalloc
 from contextlib import closing
 
@@ -9,7 +8,6 @@ import pytest
 from dibs import Dibs, Done, JobExists
 from dibs.brokers.sql.consumer import pruner
 from dibs.brokers.sql.flows import member_records as flows
-from dibs.brokers.sqlite.consumer import older_versions
 from dibs.outcome import FannedOut
 from dibs.tools.move.mover import Mover
 from tests.conformance.flowing import Mill
@@ -159,32 +157,6 @@ def test_a_move_leaves_unfinished_flows_and_takes_the_letters_of_finished_ones(m
     mill.broken = set()
     mill.replay(1)
     assert (mill.result(stalled), mill.result(unfinished)) == (1, 3)
-
-
-def test_ends_that_another_program_recorded_are_found_page_by_page(local, tmp_path, monkeypatch):
-    monkeypatch.setattr(older_versions, "_SWEPT_AT_ONCE", 3)
-    monkeypatch.setattr(older_versions, "_COMPARE_EVERY", 0)
-    jobs = [local.total.enqueue([local.number.prepare(0).output for _ in range(4)]) for _ in range(3)]
-    with closing(sqlite3.connect(tmp_path / "local.db")) as other, other:
-        other.execute("UPDATE dibs_jobs SET state = 4, result = CAST('2' AS BLOB) WHERE task = 'number'")
-
-    with local.holding(*jobs):
-        pass
-
-    assert [local.result(job) for job in jobs] == [8, 8, 8]
-
-
-def test_a_page_of_the_comparison_sorts_nothing_and_scans_no_table(local, tmp_path):
-    local.number.enqueue(0)
-
-    with closing(sqlite3.connect(tmp_path / "local.db")) as connection:
-        found = connection.execute(f"EXPLAIN QUERY PLAN {older_versions._STEPS}", {"flow": "", "step": 0, "most": 1})
-        plan = "\n".join(row[-1] for row in found)
-
-    assert "dibs_flows_open" in plan
-    assert "dibs_steps_of (flow=? AND rowid>?)" in plan
-    assert "SCAN" not in plan
-    assert "TEMP B-TREE" not in plan
 
 
 def forget_member(mill, job_id):

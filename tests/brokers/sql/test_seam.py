@@ -54,7 +54,6 @@ def test_only_the_job_table_and_the_gate_have_statements_that_change_jobs():
         "dibs.brokers.sqlite.tables.gate_table",
         "dibs.brokers.sqlite.fast_path",  # the job table's insert, which a producer loads alone
         "dibs.brokers.tables.pruning",  # deletes jobs that have already ended
-        "dibs.brokers.sqlite.storage.migration",
     }
 
 
@@ -78,6 +77,7 @@ def test_only_the_transitions_change_jobs_and_report_their_ends():
         "dibs.brokers.sql.flows.transitions",
         "dibs.brokers.sql.reconciling.revisions",
         "dibs.brokers.sqlite.consumer.fast_path",  # only jobs whose claim or end has no consequence
+        "dibs.brokers.sqlite.storage.migration",  # parks the jobs that older releases have not
     }
 
 

@@ -101,7 +101,6 @@ _NAMED = defaultdict(lambda: 1)
         (queries.FITTING_TAGGED, _NAMED, "INDEX dibs_tags_of (job=?)"),
         (tags._EXACT, _NAMED, "COVERING INDEX dibs_tags_by_text (name=? AND text=? AND rowid<?)"),
         (tags._NEWEST_PREFIX, _NAMED, "INTEGER PRIMARY KEY (rowid>? AND rowid<?)"),
-        (tags._REMOVE_ORPHANS, ("[]",), "INDEX dibs_tags_of (job=?)"),
         (queries.FITTING, _NAMED, "INTEGER PRIMARY KEY (rowid<?)"),
         (queries.FITTING_AMONG, _NAMED, "INTEGER PRIMARY KEY (rowid=?)"),
         (queries._PLACES[0], _NAMED, "COVERING INDEX dibs_ready (state=? AND queue>? AND queue<?)"),

@@ -166,22 +166,6 @@ def test_a_woken_worker_parks_a_job_that_an_older_version_made_ready(shop, sql):
     assert shop.start(stray)
 
 
-def test_a_new_worker_finds_parked_jobs_that_an_older_version_moved_here(shop, sql):
-    job = shop.limited.enqueue(7)
-    sql("DELETE FROM dibs_waiting")
-
-    assert shop.start(job, on=shop.consume())
-
-
-def test_a_new_worker_forgets_the_calls_of_jobs_that_an_older_version_removed(shop, sql):
-    removed, kept, *_ = shop.app.enqueue_many(map(shop.unique.prepare, (1, 2, 1, 2)))
-    sql("DELETE FROM dibs_jobs WHERE id = ?", (removed.id,))
-
-    shop.consume()
-
-    assert sql("SELECT job FROM dibs_merges") == [(kept.id,)]
-
-
 def test_the_gate_and_not_the_ledger_reports_the_age_of_parked_jobs(shop):
     shop.limited.using(delay=3600, queue="other").enqueue(7)
     job = shop.limited.enqueue(7)

@@ -514,7 +514,7 @@ def test_an_idle_worker_is_told_of_a_migration(world: SqliteWorld) -> None:
     consumer.receive(1)
 
     with broker._engine._open().connection() as connection:
-        connection.execute("UPDATE dibs_meta SET version = version + 1")
+        connection.execute("UPDATE dibs_meta SET version = version + 1, oldest = oldest + 1")
     consumer._session._worker._next_check = 0.0
 
     with pytest.raises(StoreGone, match=f"changed to schema version {SCHEMA_VERSION + 1}"):

@@ -1,220 +1,180 @@
-"""Bringing a file of an older version to this one: nothing is lost, whatever happens in between."""
+"""An SQLite file of an older version is copied, and then migrated whole or not at all, by any process."""
 
-from __future__ import annotations
-
-import resource
+import shlex
 import sqlite3
 import stat
-from collections.abc import Iterator
 from contextlib import ExitStack, closing
-from pathlib import Path
 
 import pytest
 
+from dibs import Dibs, Limit
+from dibs.brokers import connect
 from dibs.brokers.sqlite.storage import migration
-from dibs.brokers.sqlite.storage.store import Store
 from dibs.brokers.tables.schema import SCHEMA_VERSION
-from dibs.errors import StoreGone, StoreUnusable
-from dibs.model.message import DEFAULT_KEEP, now_ms
-from dibs.outcome import Done
-from tests.conformance.asking import status
-from tests.support.waiting import job, receive
+from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
+from tests.conformance.flowing import Mill
+from tests.conformance.gated import Shop
+from tests.support import shapes
+from tests.support.older_schemas import make_older_file
+from tests.support.waiting import job
 from tests.support.worlds_sqlite import Process, SqliteWorld
-
-#: What each version's jobs are inserted by.
-_ADD = {
-    1: """
-        INSERT INTO dibs_jobs (seq, id, queue, state, priority, due, receipt, attempt, crashes, suspect, enqueued,
-                               task, error, reason, death_error, died, worker, body)
-        VALUES (?, ?, 'a', ?, 4, ?, ?, ?, 0, 0, 1000, 't', ?, ?, ?, ?, ?, ?)""",
-    2: """
-        INSERT INTO dibs_jobs (seq, id, queue, state, priority, due, receipt, attempt, crashes, suspect, enqueued,
-                               task, error, reason, death_error, ended, worker, body, keep, private)
-        VALUES (?, ?, 'a', ?, 4, ?, ?, ?, 0, 0, 1000, 't', ?, ?, ?, ?, ?, ?, 86400000, 0)""",
-}
-_DUE = now_ms() + 3_600_000
-
-
-@pytest.fixture(params=[1, 2])
-def older(request: pytest.FixtureRequest) -> int:
-    """The version of the file."""
-    return int(request.param)
 
 
 @pytest.fixture
-def world(tmp_path: Path, older: int) -> Iterator[SqliteWorld]:
-    """A file of an older version with a job in each of the four states that both had."""
-    made = SqliteWorld(tmp_path)
-    with closing(sqlite3.connect(made.path)) as connection:
-        connection.execute("PRAGMA journal_mode = WAL")
-        connection.executescript(Path(__file__).with_name(f"sqlite_version_{older}.sql").read_text())
-        connection.execute("INSERT INTO dibs_queues (name) VALUES ('a')")
-        connection.execute("INSERT INTO dibs_workers VALUES (7, 0, 'host', 1, 'earlier', 1, '1:1', '[\"a\"]')")
-        connection.executemany(
-            _ADD[older],
-            [
-                (3, "ready", 0, None, None, 2, "once", None, None, None, None, b"1"),
-                (5, "delayed", 1, _DUE, None, 1, None, None, None, None, None, b"2" * 90_000),
-                (6, "running", 2, None, 7 << 40 | 1, 1, None, None, None, None, None, b"3"),
-                (9, "dead", 3, None, None, 3, "twice", "failed", "boom", 2000, "host:1", b"x" * 90_000),
-            ],
-        )
-        connection.commit()
-    yield made
-    made.close()
+def world(tmp_path):
+    with closing(SqliteWorld(tmp_path)) as made:
+        yield made
 
 
-def version(path: Path) -> int:
-    """Return the version of the schema that a file says it has."""
-    with closing(sqlite3.connect(path)) as connection:
-        return int(connection.execute("SELECT version FROM dibs_meta").fetchone()[0])
+@pytest.fixture
+def older(world):
+    """A file with one job."""
+    with closing(world.open()) as broker:
+        broker.send([job("a", id="old")])
+    make_older_file(world.path)
+    return world
 
 
-def refill(world: SqliteWorld, older: int, count: int) -> None:
-    """Put that many more jobs of 4 KiB into the old file."""
-    with closing(sqlite3.connect(world.path)) as connection, connection:
-        connection.executemany(
-            _ADD[older],
-            [(None, f"more-{number}", 0, None, None, 1, *[None] * 5, bytes(4096)) for number in range(count)],
-        )
+def sql(path, *statement):
+    with closing(sqlite3.connect(path, autocommit=True, timeout=60)) as connection:
+        return connection.execute(*statement).fetchall()
 
 
-def test_jobs_in_each_state_are_there_after_it_as_before(world: SqliteWorld) -> None:
-    broker = world.open()
-
-    states = {name: status(broker, name) for name in ("ready", "delayed", "running", "dead")}
-
-    assert states == {name: name for name in states}
-    (letter,) = broker.dead("a", limit=2)
-    assert (letter.message.id, letter.message.body) == ("dead", b"x" * 90_000)
-    assert (letter.reason, letter.error, letter.died, letter.worker) == ("failed", "boom", 2000, "host:1")
-    delayed = broker.ledger.job("delayed")
-    assert delayed is not None
-    assert (delayed.due, delayed.enqueued, delayed.task) == (_DUE, 1000, "t")
-    assert delayed.body == b"2" * 90_000
+def version(path):
+    return sql(path, "SELECT version FROM dibs_meta")[0][0]
 
 
-def test_what_waited_runs_and_what_ran_goes_to_another_worker(world: SqliteWorld) -> None:
-    broker = world.open()
-    consumer = broker.consume(["a"], limit=5)
-
-    got = {delivery.message.id: delivery for delivery in receive(consumer, 2)}
-
-    assert set(got) == {"ready", "running"}
-    assert (got["ready"].message.attempt, got["ready"].message.error, got["ready"].returns) == (2, "once", 0)
-    assert (got["running"].message.attempt, got["running"].returns) == (1, 1)
-    assert got["ready"].message.keep == DEFAULT_KEEP
-    consumer.settle([(delivery, Done(b"1")) for delivery in got.values()])
-    assert (status(broker, "ready"), status(broker, "running")) == ("done", "done")
+def list_queues(path):
+    with closing(connect(f"sqlite:///{path}")) as broker:
+        return [queue.name for queue in broker.queues()]
 
 
-def test_new_jobs_come_behind_the_old_ones_and_new_workers_get_new_ids(world: SqliteWorld) -> None:
-    broker = world.open()
-    broker.send([job("a", b"new")])
-    consumer = broker.consume(["a"], limit=5)
-
-    got = receive(consumer, 3)
-
-    assert [delivery.message.body for delivery in got] == [b"1", b"3", b"new"]
-    assert consumer._session._worker.id > 7
+def upgrade(app, *changes):
+    """Let an older release make these changes. The app's next call migrates the file."""
+    app.close()
+    make_older_file(app.broker.location)
+    for change in changes:
+        sql(app.broker.location, change)
 
 
-def test_a_copy_of_the_file_as_it_was_is_kept_for_its_owner_alone(world: SqliteWorld, older: int) -> None:
-    world.open().queues()
-
-    assert version(world.path) == SCHEMA_VERSION
-    assert version(migration.copy_of(world.path, older)) == older
-    assert stat.S_IMODE(migration.copy_of(world.path, older).stat().st_mode) == 0o600
-    with closing(sqlite3.connect(migration.copy_of(world.path, older))) as connection:
-        assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
-        assert connection.execute("SELECT id FROM dibs_jobs ORDER BY seq").fetchall() == [
-            ("ready",),
-            ("delayed",),
-            ("running",),
-            ("dead",),
-        ]
-    assert [path.name for path in world.path.parent.glob("*.part")] == []
+@pytest.fixture
+def app(world):
+    with closing(Dibs(world.url)) as made:
+        yield made
 
 
-def test_the_new_tables_are_those_of_a_new_file(world: SqliteWorld, tmp_path: Path) -> None:
-    world.open().queues()
-    fresh = SqliteWorld(tmp_path / "fresh")
-    fresh.path.parent.mkdir()
-    fresh.open().queues()
+def test_a_read_migrates_the_file_and_keeps_a_copy_for_its_owner_alone(older, caplog):
+    before = shapes.of_sqlite(older.path)
 
-    def schema(path: Path) -> list[tuple[str, str]]:
-        with closing(sqlite3.connect(path)) as connection:
-            return sorted(connection.execute("SELECT name, sql FROM sqlite_schema WHERE sql IS NOT NULL"))
+    assert older.open().ledger.job("old").status == "ready"
 
-    assert schema(world.path) == schema(fresh.path)
-    with closing(sqlite3.connect(world.path)) as connection:
-        assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
-    fresh.close()
+    copy = older.path.with_name("dibs.db.v3")
+    assert (version(older.path), version(copy)) == (SCHEMA_VERSION, 3)
+    assert (shapes.of_sqlite(copy), sql(copy, "SELECT id FROM dibs_jobs")) == (before, [("old",)])
+    assert stat.S_IMODE(copy.stat().st_mode) == 0o600
+    assert [path.name for path in older.path.parent.glob("*.part")] == []
+    (notice,) = caplog.messages
+    assert notice.endswith(f"delete its copy {copy}")
 
 
-def test_a_process_of_the_old_version_is_told_and_changes_nothing(
-    world: SqliteWorld, older: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with monkeypatch.context() as patched:
-        patched.setattr("dibs.brokers.sqlite.storage.store.SCHEMA_VERSION", older)
-        patched.setattr(migration, "OLDER", ())
-        patched.setattr("dibs.brokers.tables.schema.ADDITIONS", {})
-        old = Store(world.path, timeout=5.0, may_create=False, may_share=False, is_checked=True)
-        connection = old.connect(synchronous="FULL")
-        with old.write(connection):
-            connection.execute("UPDATE dibs_queues SET name = name")
+@pytest.mark.parametrize(
+    "lacks",
+    [
+        [],
+        ["DROP TABLE dibs_waiting", "DROP TABLE dibs_limits", "ALTER TABLE dibs_workers DROP COLUMN schedules"],
+        ["DROP INDEX dibs_waiting_turn", "DROP INDEX dibs_waiting_fair", "ALTER TABLE dibs_waiting DROP COLUMN turn"],
+    ],
+)
+def test_the_migrated_tables_are_those_of_a_new_file(older, tmp_path, lacks):
+    for statement in lacks:
+        sql(older.path, statement)
 
-        patched.undo()
+    older.open().queues()
+
+    list_queues(tmp_path / "fresh.db")
+    assert shapes.of_sqlite(older.path) == shapes.of_sqlite(tmp_path / "fresh.db")
+    assert sql(older.path, "SELECT * FROM dibs_meta") == sql(tmp_path / "fresh.db", "SELECT * FROM dibs_meta")
+
+
+def test_a_live_worker_is_named_and_nothing_is_changed(world):
+    consumer = world.open().consume(["a"], limit=1)
+    ((name,),) = sql(world.path, "SELECT host || ':' || pid FROM dibs_workers")
+    make_older_file(world.path)
+
+    with pytest.raises(StoreUnusable, match=rf"still run: {name}\. .* Stop all old workers"):
         world.open().queues()
-        patched.setattr("dibs.brokers.sqlite.storage.store.SCHEMA_VERSION", older)
 
-        with pytest.raises(StoreGone, match=f"changed to schema version {SCHEMA_VERSION}"), old.write(connection):
-            connection.execute("UPDATE dibs_queues SET name = 'b'")
-    old.close()
-    assert [queue.name for queue in world.open().queues()] == ["a"]
+    assert (version(world.path), list(world.path.parent.glob("*.v3*"))) == (3, [])
+    consumer.close()
+    assert world.open().queues() != []
 
 
-def test_many_that_open_the_file_at_once_migrate_it_once(world: SqliteWorld, older: int) -> None:
-    refill(world, older, 2000)
-    script = "sys.stdin.readline(); broker.queues(); say(broker.ledger.job('ready').status)"
+def test_the_advice_for_the_workers_in_a_restored_backup_works(world, tmp_path):
+    world.open().consume(["a"], limit=1)
+    backup = tmp_path / "backup.db"
+    sql(world.path, "VACUUM INTO ?", (str(backup),))
+    make_older_file(backup)
+    with pytest.raises(StoreUnusable, match="lock files are missing") as refused:
+        list_queues(backup)
+
+    sql(*shlex.split(str(refused.value).partition("run: sqlite3")[2]))
+
+    assert list_queues(backup) == ["a"]
+
+
+@pytest.mark.parametrize("ending", ["commit", "rollback"])
+def test_an_enqueue_in_the_callers_transaction_migrates_with_it(older, app, ending):
+    work = app.task(name="work", unique=True)(lambda: None)
+    with closing(sqlite3.connect(older.path)) as own:
+        own.row_factory = rows = lambda _cursor, row: {"row": row}
+        own.execute("BEGIN IMMEDIATE")
+
+        app.enqueue_in(own, [work.using(id="new").prepare()])
+
+        assert own.row_factory is rows
+        getattr(own, ending)()
+    expected = (SCHEMA_VERSION, [("old",), ("new",)]) if ending == "commit" else (3, [("old",)])
+    assert (version(older.path), sql(older.path, "SELECT id FROM dibs_jobs ORDER BY seq")) == expected
+    assert version(migration.copy_of(older.path, 3)) == 3
+
+
+def test_a_read_inside_the_callers_write_transaction_names_the_command(older, app):
+    with closing(sqlite3.connect(older.path)) as own:
+        own.execute("BEGIN IMMEDIATE")
+        with pytest.raises(BrokerBusy, match=r"must migrate .* run: dibs migrate$"):
+            app.job("old").status()
+
+    assert app.job("old").status() == "ready"
+
+
+def test_many_that_open_the_file_at_once_migrate_it_once(older):
+    script = "sys.stdin.readline(); broker.queues(); say(broker.ledger.job('old').status)"
     with ExitStack() as stack:
-        processes = [stack.enter_context(Process(world.url, script)) for _ in range(4)]
+        processes = [stack.enter_context(Process(older.url, script)) for _ in range(4)]
         for process in processes:
             process.tell("go\n")
         assert [process.heard() for process in processes] == ["ready"] * 4
 
-    assert version(world.path) == SCHEMA_VERSION
-    assert version(migration.copy_of(world.path, older)) == older
-    assert world.open().queues()[0].ready == 2001
+    assert (version(older.path), version(migration.copy_of(older.path, 3))) == (SCHEMA_VERSION, 3)
 
 
-@pytest.mark.parametrize("step", ["copied", "moved", "brought"])
-def test_who_is_killed_in_the_middle_leaves_the_old_file_and_the_next_one_migrates_it(
-    world: SqliteWorld, older: int, step: str
-) -> None:
-    place = {"copied": "_MOVE_AWAY", "moved": "_BRING", "brought": "_BRING"}[step] + f"[{older}]"
+@pytest.mark.parametrize("step", ["_change_tables", "_repair_jobs", "describe_migration"])
+def test_a_kill_leaves_the_old_file_and_the_next_process_migrates_it(older, step):
+    before = shapes.of_sqlite(older.path)
     script = f"""
 from dibs.brokers.sqlite.storage import migration
-statements = migration.{place}
-class Killing:
-    def __iter__(self):
-        if {step == "brought"}:
-            yield from statements
-        os.kill(os.getpid(), signal.SIGKILL)
-migration.{place} = Killing()
+migration.{step} = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
 broker.queues()
 """
-    with Process(world.url, script) as process:
+    with Process(older.url, script) as process:
         assert process.end() == -9
 
-    assert version(world.path) == older
-    assert version(migration.copy_of(world.path, older)) == older
-    assert status(world.open(), "ready") == "ready"
-    assert version(world.path) == SCHEMA_VERSION
+    assert (version(older.path), shapes.of_sqlite(older.path)) == (3, before)
+    assert older.open().ledger.job("old").status == "ready"
 
 
-def test_a_full_disk_is_told_and_nothing_is_changed(world: SqliteWorld, older: int) -> None:
-    refill(world, older, 500)
+def test_a_full_disk_is_reported_and_nothing_is_changed(older):
+    sql(older.path, "INSERT INTO dibs_bodies VALUES ('old', zeroblob(2000000))")
     script = f"""
 import resource
 resource.setrlimit(resource.RLIMIT_FSIZE, ({1024 * 1024}, resource.RLIM_INFINITY))
@@ -225,19 +185,85 @@ except Exception as error:
     say(type(error).__name__)
     say(str(error))
 """
-    with Process(world.url, script) as process:
+    with Process(older.url, script) as process:
         assert process.heard() == "StoreUnusable"
         assert "nothing was stored" in process.heard()
 
-    assert resource.getrlimit(resource.RLIMIT_FSIZE)[0] == resource.RLIM_INFINITY
-    assert version(world.path) == older
-    assert list(world.path.parent.glob("*.v[0-9]*")) == []
-    assert status(world.open(), "ready") == "ready"
+    assert (version(older.path), list(older.path.parent.glob("*.v3*"))) == (3, [])
+    assert older.open().ledger.job("old").status == "ready"
 
 
-def test_a_file_of_no_version_that_is_known_is_refused(world: SqliteWorld) -> None:
-    with closing(sqlite3.connect(world.path)) as connection, connection:
-        connection.execute("UPDATE dibs_meta SET version = 0")
+@pytest.mark.parametrize("number", [0, 2])
+def test_a_version_that_no_release_has_written_is_refused(older, number):
+    sql(older.path, "UPDATE dibs_meta SET version = ?", (number,))
 
-    with pytest.raises(StoreUnusable, match="version 0"):
+    with pytest.raises(StoreUnusable, match=f"version {number}"):
+        older.open().queues()
+
+
+def test_a_later_version_is_used_until_its_oldest_passes_this_one(world):
+    connected = world.open()
+    connected.send([job("a")])
+    sql(world.path, "UPDATE dibs_meta SET version = version + 1")
+
+    for broker in (connected, world.open()):
+        broker.send([job("a")])
+        broker.check_storage()
+    assert sql(world.path, "SELECT * FROM dibs_meta") == [(SCHEMA_VERSION + 1, SCHEMA_VERSION)]
+    sql(world.path, "UPDATE dibs_meta SET oldest = version")
+
+    for write in (lambda: connected.send([job("a")]), lambda: connected.pause("a")):
+        with pytest.raises(StoreGone, match="Nothing was stored"):
+            write()
+    with pytest.raises(StoreUnusable, match="Upgrade dibs"):
         world.open().queues()
+    assert sql(world.path, "SELECT count(*) FROM dibs_jobs") == [(3,)]
+
+
+def test_rows_of_jobs_that_an_older_release_has_deleted_are_deleted(app):
+    work = app.task(name="work", unique=True, tags="number")(lambda number: None)
+    app.enqueue_many(work.using(id=name).prepare(number) for name, number in zip("abcd", (1, 2, 1, 2), strict=True))
+    journals = "INSERT INTO dibs_journal VALUES ('a', 0, x'00'), ('b', 0, x'00')"
+    upgrade(app, journals, "DELETE FROM dibs_jobs WHERE id = 'a'")
+
+    app.control.queues()
+
+    for table in ("dibs_tags", "dibs_merges", "dibs_journal"):
+        assert sql(app.broker.location, f"SELECT job FROM {table}") == [("b",)]
+
+
+@pytest.mark.parametrize(
+    "change", ["SELECT 1", "UPDATE dibs_jobs SET state = 0, due = NULL"], ids=["moved", "replayed"]
+)
+def test_jobs_with_keys_that_an_older_release_has_stored_are_parked(app, change):
+    with closing(Shop(app)) as shop:
+        shop.app.enqueue_many(shop.limited.prepare(7) for _ in range(2))
+    query = "SELECT state, due, place FROM dibs_jobs LEFT JOIN dibs_waiting ON place = seq"
+    parked = sql(app.broker.location, query)
+    upgrade(app, "DELETE FROM dibs_waiting", change)
+
+    app.control.queues()
+
+    assert sql(app.broker.location, query) == parked
+
+
+def test_an_ordered_job_follows_one_that_an_older_release_has_ended(app):
+    book = app.task(name="book", limit=Limit("books", ordered=True))(lambda number: number)
+    first, second = app.enqueue_many(book.prepare(number) for number in (1, 2))
+    upgrade(app, f"UPDATE dibs_jobs SET state = 5, due = NULL, ended = 1 WHERE id = '{first.id}'")
+
+    app.control.queues()
+
+    assert sql(app.broker.location, "SELECT job FROM dibs_order") == [(second.id,)]
+    app.drain()
+    assert second.result(0) == 2
+
+
+def test_flows_go_on_after_ends_that_an_older_release_has_recorded(app, monkeypatch):
+    monkeypatch.setattr(migration, "_BATCH", 5)
+    mill = Mill(app)
+    jobs = [mill.total.enqueue([mill.number.prepare(0).output for _ in range(4)]) for _ in range(3)]
+
+    upgrade(app, "UPDATE dibs_jobs SET state = 4, result = CAST('2' AS BLOB) WHERE task = 'number'")
+
+    assert [mill.result(each) for each in jobs] == [8, 8, 8]

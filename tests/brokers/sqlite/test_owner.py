@@ -30,7 +30,7 @@ from dibs.brokers.tables import schema
 from dibs.outcome import Done
 from tests.conformance.asking import a_run
 from tests.support.waiting import job, receive
-list(schema.statements())  # loads what nobody may not be allowed to read
+schema.objects()  # loads what nobody may not be allowed to read
 if os.getuid() == 0: os.setuid({nobody})
 broker = connect({url!r})
 broker.send([job("a")])

@@ -190,7 +190,7 @@ def test_a_single_send_stores_nothing_in_a_file_that_another_version_has_changed
     broker = world.open()
     broker.send([job("a")])
     with closing(sqlite3.connect(world.path, isolation_level=None)) as other:
-        other.execute("UPDATE dibs_meta SET version = version + 1")
+        other.execute("UPDATE dibs_meta SET version = version + 1, oldest = oldest + 1")
 
         with pytest.raises(StoreGone, match=f"changed to schema version {SCHEMA_VERSION + 1}"):
             broker.send([job("a")])
@@ -661,7 +661,7 @@ def test_a_newer_schema_is_refused_in_the_callers_transaction_too(world: SqliteW
     broker = world.open()
     broker.send([job("a")])
     connection = sqlite3.connect(world.path)
-    connection.execute("UPDATE dibs_meta SET version = version + 1")
+    connection.execute("UPDATE dibs_meta SET version = version + 1, oldest = oldest + 1")
     connection.commit()
 
     with pytest.raises(StoreUnusable, match=f"version {SCHEMA_VERSION + 1}"):

@@ -108,7 +108,7 @@ def test_a_newer_schema_is_refused_and_not_touched(world: SqliteWorld) -> None:
     broker.send([job("a")])
     consumer = broker.consume(["a"], limit=1)
     with sqlite3.connect(world.path) as connection:
-        connection.execute("UPDATE dibs_meta SET version = version + 1")
+        connection.execute("UPDATE dibs_meta SET version = version + 1, oldest = oldest + 1")
     connection.close()
 
     with pytest.raises(StoreGone, match=f"version {SCHEMA_VERSION + 1}"):

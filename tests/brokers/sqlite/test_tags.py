@@ -1,4 +1,4 @@
-"""The index of tags in a file: how it is added, searched and emptied."""
+"""The index of tags in a file: how it is searched and emptied."""
 
 import itertools
 import sqlite3
@@ -11,12 +11,11 @@ from dibs import Dibs, Done, Prefix
 from dibs.brokers.rabbitmq.ledger import entries
 from dibs.brokers.rabbitmq.ledger.index.index import Index
 from dibs.brokers.sql import claimed_rows, rows
-from dibs.brokers.sqlite.consumer import older_versions
-from dibs.brokers.tables import pruning, queries, schema, tags
+from dibs.brokers.tables import pruning, queries, tags
 from dibs.ledger.job_info import JobSelection
 from dibs.model.message import now_ms
 from dibs.model.selection import TagFilter
-from tests.conformance.asking import found, paged
+from tests.conformance.asking import paged
 from tests.support.waiting import job
 
 
@@ -42,29 +41,6 @@ def indexed(file):
     return [job_id for (job_id,) in file.execute("SELECT job FROM dibs_tags ORDER BY number")]
 
 
-def test_missing_tables_and_columns_are_added_on_opening_and_the_version_stays(app, work, file, monkeypatch):
-    app.close()
-    file.execute("DROP TABLE dibs_tags")
-    monkeypatch.setitem(schema.ADDITIONS, "dibs_jobs.extra", "ALTER TABLE dibs_jobs ADD COLUMN extra TEXT")
-
-    added = work.enqueue(1)
-
-    assert indexed(file) == [added.id]
-    assert file.execute("SELECT extra FROM dibs_jobs").fetchall() == [(None,)]
-    assert (schema.missing(file), schema.read_version(file)) == ([], 3)
-
-
-def test_enqueue_in_adds_the_table_inside_the_callers_transaction(app, work, file):
-    app.close()
-    file.execute("DROP TABLE dibs_tags")
-
-    file.execute("BEGIN IMMEDIATE")
-    (added,) = app.enqueue_in(file, [work.prepare(1)])
-    file.commit()
-
-    assert found(app, tags={"order": 1}) == [added.id]
-
-
 def test_rows_that_differ_only_in_their_headers_are_one_group():
     messages = [job("q", headers=each) for each in ({"a": 1}, {}, {"dibs-tags": {"b": "2"}}, {"a": 1})]
     stored = [astuple(rows.to_row(each, ""))[: len(rows.MessageRow.__struct_fields__)] for each in messages]
@@ -88,22 +64,6 @@ def test_tags_are_removed_with_their_job(app, work, file):
     pruning.prune(file, 2**62, 10)
 
     assert indexed(file) == []
-
-
-def test_tags_that_an_older_version_left_match_nothing_and_are_swept(app, work, file, monkeypatch):
-    monkeypatch.setattr(older_versions, "_SWEPT_AT_ONCE", 2)
-    monkeypatch.setattr(older_versions, "_SWEEP_EVERY", 0)
-    app.enqueue_many(work.using(id=name).prepare(1) for name in "abcdefg")
-    file.execute("DELETE FROM dibs_jobs WHERE id > 'b'")
-    work.using(id="c").enqueue(None)
-    work.using(id="d").enqueue(1)
-    assert paged(app, tags={"order": 1}, limit=1) == ["d", "b", "a"]
-
-    with closing(app.broker.consume(["default"], limit=1)) as worker:
-        for _ in range(4):
-            worker.receive(0)
-
-    assert indexed(file) == ["a", "b", "c", "d"]
 
 
 def test_every_way_to_search_finds_the_same_jobs(app, work, monkeypatch):

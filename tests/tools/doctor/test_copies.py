@@ -64,7 +64,7 @@ def test_a_whole_dump_has_no_problem(world, option):
 
 def test_a_restore_that_stopped_before_the_keys(world):
     restore(world, "--section=pre-data", "--section=data")
-    world.sql("INSERT INTO dibs.dibs_queues VALUES ('mail')")  # as a worker does when it starts
+    world.sql("INSERT INTO dibs.dibs_queues VALUES ('mail', 0)")  # as a worker does when it starts
 
     assert_fixed(world, "missing-keys")
 

@@ -22,6 +22,7 @@ from dibs.brokers.sqlite import diagnostics
 from dibs.model.url import of_file
 from dibs.system.shell import CommandPrompt, PosixShell, WindowsPowerShell
 from dibs.tools.doctor.finding import Finding
+from tests.support.older_schemas import make_older_file
 from tests.support.rooted import as_root
 from tests.support.waiting import job, receive, until
 from tests.support.worlds_sqlite import Process, SqliteWorld
@@ -112,23 +113,20 @@ def test_a_database_may_stand_in_a_folder_whose_name_is_no_text(tmp_path: Path) 
     assert f"'sqlite:///{tmp_path}/caf%E9/other.db?share=1'" in told["no-tables"].mend
 
 
-def test_an_older_schema_is_told_and_not_migrated(tmp_path: Path) -> None:
-    path = tmp_path / "old.db"
-    with closing(sqlite3.connect(path)) as connection:
-        connection.executescript((Path(__file__).parents[2] / "brokers/sqlite/sqlite_version_1.sql").read_text())
-        connection.execute("PRAGMA journal_mode = WAL")
-    path.with_name("old.db-run").mkdir()
+def test_an_older_schema_is_told_and_not_migrated(world):
+    world.close()
+    make_older_file(world.path)
 
-    told = found(look(f"sqlite:///{path}"))
+    told = findings(world)["older-schema"]
 
-    assert told["older-schema"].severity == "warning"
-    with closing(sqlite3.connect(path)) as connection:
-        assert connection.execute("SELECT version FROM dibs_meta").fetchone() == (1,)
+    assert (told.severity, told.mend.startswith("dibs migrate")) == ("warning", True)
+    with closing(sqlite3.connect(world.path)) as connection:
+        assert connection.execute("SELECT version FROM dibs_meta").fetchone() == (3,)
 
 
 def test_a_newer_schema_is_a_problem(world: SqliteWorld) -> None:
     with closing(sqlite3.connect(world.path, isolation_level=None)) as connection:
-        connection.execute("UPDATE dibs_meta SET version = 99")
+        connection.execute("UPDATE dibs_meta SET version = 99, oldest = 99")
 
     told = findings(world)["newer-schema"]
 

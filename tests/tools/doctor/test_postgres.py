@@ -77,9 +77,9 @@ def test_missing_rights_are_named_with_the_command_that_grants_them(world, capsy
 @pytest.mark.parametrize(
     ("change", "name", "severity"),
     [
-        ("UPDATE dibs.dibs_meta SET version = 2", "newer-schema", "problem"),
+        ("UPDATE dibs.dibs_meta SET version = 3, oldest = 3", "newer-schema", "problem"),
         ("UPDATE dibs.dibs_meta SET version = 0", "older-schema", "problem"),
-        ("DROP FUNCTION dibs.dibs_enqueue_1", "older-schema", "warning"),
+        ("DROP FUNCTION dibs.dibs_enqueue_batch", "older-schema", "warning"),
     ],
 )
 def test_a_schema_of_another_version_is_named_and_left_alone(world, change, name, severity):

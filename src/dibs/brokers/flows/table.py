@@ -24,14 +24,16 @@ from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.records import FlowRecord, read_call
 from dibs.brokers.flows.rules import SEEN, State, Step
 from dibs.brokers.flows.update import Effects, ReadAhead, Update
+from dibs.brokers.tables import schema
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.schema import FLOW_ADDITIONS
 from dibs.ledger.job_info import Progress
 from dibs.model.flows import InputEnd
 from dibs.model.message import Message
 
 Waiting = Literal["pending", "ready", "stalled"]
 
+#: How the names of the shared tables and their indexes begin.
+_TABLES = ("dibs_flows", "dibs_steps", "dibs_inputs")
 # A call is apart from its step, because SQLite rewrites a whole row for each change of a count.
 _CALLS = "CREATE TABLE dibs_step_calls (job TEXT PRIMARY KEY, call BLOB NOT NULL) STRICT"
 _STEPS_WAITING = """
@@ -160,7 +162,8 @@ class HoldingFlowTable(FlowTable):
 
     def __init__(self, connection: Connection) -> None:
         super().__init__(connection)
-        for statement in (*FLOW_ADDITIONS.values(), _CALLS, _STEPS_WAITING):
+        shared = [text for name, text in schema.objects().items() if name.startswith(_TABLES)]
+        for statement in (*shared, _CALLS, _STEPS_WAITING):
             connection.execute(statement)
 
     def take_ready(self, queue: str, most: int) -> list[Step]:

@@ -33,7 +33,7 @@ from dibs.model.message import Delivery, now_ms
 _NEXT_QUEUE = f"""
 SELECT queue FROM dibs_jobs WHERE seq IN (
     SELECT (SELECT seq FROM dibs_jobs WHERE state = {READY} AND queue = value ORDER BY priority DESC, seq LIMIT 1)
-    FROM json_each(?) WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1))
+    FROM json_each(?) WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND is_paused = 1))
 ORDER BY priority DESC, seq LIMIT 1
 """
 

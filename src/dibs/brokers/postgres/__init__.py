@@ -8,5 +8,5 @@ Begin with `engine.py`, which implements `dibs.brokers.sql.engine` together with
     wake-ups  wakeups.py, and results.py for callers
 
 `database.py` opens every connection, and `libpq/` runs statements on one. `installer.py` creates the tables and
-functions of `schema/`, whose released statements never change. `CLAIM.md` follows three jobs through a claim.
+functions of `schema/`, and runs `migration.py` on older ones. `CLAIM.md` follows three jobs through a claim.
 """

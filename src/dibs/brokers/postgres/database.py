@@ -9,19 +9,19 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from dibs.brokers.postgres import errors, installer, url_options, vanished
+from dibs.brokers.postgres import errors, installer, url_options, vanished, versions
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.libpq import binding, login
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.libpq.hosts import Hosts
 from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.postgres.statements.jobs import with_unlisted
-from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, StoreUnusable
-from dibs.model.diagnostics import OutdatedEnqueue
+from dibs.brokers.postgres.versions import SCHEMA_VERSION
+from dibs.brokers.tables.versions import SHUT_OUT
+from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, StoreGone, StoreUnusable
 from dibs.model.passwords import hide_secrets
 from dibs.model.url import Address
 from dibs.system import tcp
-from dibs.text import notices
 from dibs.text.commands import command
 from dibs.version import VERSION
 
@@ -101,13 +101,16 @@ class Database:
         address: with checked options.
         timeout: the most seconds that a statement waits for a lock.
         may_create: create the schema if it is missing.
+        may_migrate: migrate an older schema.
     """
 
-    def __init__(self, address: Address, *, timeout: float, may_create: bool = True) -> None:
-        self._may_create = may_create
+    def __init__(
+        self, address: Address, *, timeout: float, may_create: bool = True, may_migrate: bool = False
+    ) -> None:
+        self._may_create, self._may_migrate = may_create, may_migrate
         self.location = url_options.location_of(address)
         self.timeout = min(timeout, _LONGEST_WAIT)
-        self._was_writable = self._has_warned = False
+        self._was_writable = False
         self.schema = url_options.schema_of(address)
         self.may_notify = address.options.get("notify") != "off"
         self.clock = ServerClock()
@@ -149,7 +152,7 @@ class Database:
         first: Callable[[PostgresConnection], None] | None = None,
         begun: login.Begun | None = None,
     ) -> PostgresConnection:
-        """Open a connection, and create what the schema lacks. Usually two round trips follow the login.
+        """Open a connection, and bring the schema up to date. Usually two round trips follow the login.
 
         Args:
             installs: False neither creates nor checks anything.
@@ -193,9 +196,9 @@ class Database:
             if first is not None:
                 first(connection)
             client = _Client(libpq.backend_pid, _application_name(options), began)
-            missing = self._greet(connection, client, settings, direct, is_checked=installs)
-            if installs:
-                self._install(connection, missing, frequent)
+            survey = self._greet(connection, client, settings, direct, is_checked=installs)
+            if survey is not None:
+                self._check_schema(connection, survey, frequent)
             connection.flush()
         except BaseException:
             connection.close()
@@ -220,14 +223,14 @@ class Database:
         direct: dict[str, str],
         *,
         is_checked: bool,
-    ) -> list[str]:
-        """Queue the settings, `direct` only without a pooler. If `is_checked`, return `installer.missing`."""
+    ) -> installer.Survey | None:
+        """Queue the settings, `direct` only without a pooler. If `is_checked`, survey the schema."""
         major, minor = divmod(connection.server_version, 10_000)
         self.server = f"PostgreSQL {major}.{minor}"
         if is_checked and major < OLDEST_SERVER:
             raise StoreUnusable(f"{self.location} is {self.server}. dibs needs PostgreSQL {OLDEST_SERVER} or newer.")
         greeting = connection.execute(_GREETING)
-        find_missing = installer.ask_missing(connection, self.schema) if is_checked else list
+        read_survey = installer.survey(connection, self.schema) if is_checked else None
         self.read_clock(connection)
         backend, encoding, commit, is_writable, may_mark, _ = greeting.fetchone()
         self._was_writable |= is_writable
@@ -249,67 +252,63 @@ class Database:
         connection.is_marked = is_pooled and may_mark
         calls += [vanished.mark()] if connection.is_marked else []
         connection.configure(f"SELECT {', '.join(calls)}", is_pooled=is_pooled)
-        return find_missing()
+        return None if read_survey is None else read_survey()
 
-    def _install(self, connection: PostgresConnection, missing: list[str], frequent: Sequence[str]) -> None:
-        is_whole = not missing
-        if is_whole:
+    def _check_schema(
+        self, connection: PostgresConnection, survey: installer.Survey, frequent: Sequence[str]
+    ) -> None:
+        if survey.is_current:
             connection.prepare(frequent)
         else:
             connection.flush()  # the settings must outlast an attempt that fails
+            self._update(connection, survey.missing)
+        stored, connection.installation = versions.read_with_installation(connection)
+        if not stored.admits(SCHEMA_VERSION):
+            self._update(connection, [])
+        if not survey.is_current:
+            connection.prepare(frequent)
+        self.installation = connection.installation
+
+    def _update(self, connection: PostgresConnection, missing: list[str]) -> None:
+        """Create, complete or migrate the schema, or raise why this process cannot use it."""
         if "dibs_meta" in missing:
             if not self._may_create:
                 raise StoreUnusable(
                     f"{self.location} has no queues of dibs in the schema {self.schema!r}. Check the URL. The first "
                     "worker or enqueue creates them."
                 )
-            self._create(connection, "dibs must create its tables in the schema")
-            missing = []
-        find_outdated = installer.ask_outdated(connection, self.schema)
-        version, connection.installation = installer.read_meta(connection)
-        if version != installer.SCHEMA_VERSION:
-            advice = "Upgrade dibs." if version > installer.SCHEMA_VERSION else "Restore its table dibs_meta."
-            raise StoreUnusable(
-                f"The schema {self.schema!r} in {self.location} has version {version}, and this release of dibs "
-                f"needs version {installer.SCHEMA_VERSION}. {advice}"
+            self._install(connection, "dibs must create its tables in the schema")
+            return
+        version, oldest = versions.read(connection)
+        if oldest > SCHEMA_VERSION:
+            raise StoreUnusable(f"{self.location}: {SHUT_OUT.format(version)}")
+        if installer.lacks_functions(missing):
+            raise StoreGone(
+                "dibs' schema is incomplete: it was copied without its functions, or has just been dropped. Nothing "
+                f"was stored. For the fix, run: {command('doctor')}"
             )
-        if missing:
-            self._create(connection, f"The upgrade to dibs {VERSION} adds to the schema")
-            find_outdated = installer.ask_outdated(connection, self.schema)
-        if (outdated := find_outdated()) and self._may_create and not self._has_warned:
-            self._update_enqueue(connection, outdated)
-        if not is_whole:
-            connection.prepare(frequent)
-        self.installation = connection.installation
+        if version >= SCHEMA_VERSION:
+            if missing:
+                self._install(connection, "dibs must add missing objects to the schema")
+        elif self._may_migrate:
+            self._install(connection, f"dibs {VERSION} must migrate the schema")
+        else:
+            raise StoreUnusable(
+                f"dibs {VERSION} must first migrate the schema {self.schema!r} in {self.location} from version "
+                f"{version} to {SCHEMA_VERSION}. Nothing was stored. Stop all old workers, and then start a new one, "
+                f"or run: {command('migrate')}"
+            )
 
-    def _update_enqueue(self, connection: PostgresConnection, outdated: OutdatedEnqueue) -> None:
-        """Replace `dibs_enqueue`, or warn. Only calls from SQL need it."""
-        cause = "This session may not replace it."
-        if outdated.may_replace:
-            try:
-                installer.install(connection, self.schema, timeout=0)
-            except BrokerBusy:  # another installer is at work
-                return
-            except BrokerError as error:
-                if connection.is_closed:
-                    raise
-                cause = str(error)
-            else:
-                return
-        self._has_warned = True
-        notices.log(
-            f"The SQL function dibs_enqueue in the schema {self.schema!r} is that of an older version. {cause} If "
-            f"you enqueue from SQL, {outdated.who} must run the SQL from: {command('schema')}"
-        )
-
-    def _create(self, connection: PostgresConnection, need: str) -> None:
+    def _install(self, connection: PostgresConnection, need: str) -> None:
         try:
-            installer.install(connection, self.schema, timeout=self.timeout)
+            installer.install(connection, self.schema, self.location, timeout=self.timeout)
         except AccessRefused as error:
             raise AccessRefused(
                 f"{need} {self.schema!r}. {str(error).partition(errors.ROW_SECURITY)[0]}An administrator, or a "
                 f"role that owns the schema and its tables, must first run the SQL from: {command('schema')}"
             ) from error
+        except BrokerBusy as error:
+            raise BrokerBusy(f"{need} {self.schema!r}, and has waited {self.timeout:g} s. {error}") from error
 
 
 def _complete(given: Mapping[str, str], timeout: float, silence: float) -> dict[str, str]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from dibs.brokers.contract import READ_ON, Capabilities, Consumer
-from dibs.brokers.postgres import installer
+from dibs.brokers.postgres import installer, versions
 from dibs.brokers.postgres.admin import diagnostics, storage_check
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
@@ -46,11 +46,13 @@ class PostgresEngine(Engine):
     Args:
         address: with checked options.
         handover_timeout: the most seconds that a call waits for the server.
-        may_create: create the schema if it is missing.
+        may_create, may_migrate: see `Database`.
     """
 
-    def __init__(self, address: Address, *, handover_timeout: float, may_create: bool) -> None:
-        self._database = Database(address, timeout=handover_timeout, may_create=may_create)
+    def __init__(
+        self, address: Address, *, handover_timeout: float, may_create: bool, may_migrate: bool = False
+    ) -> None:
+        self._database = Database(address, timeout=handover_timeout, may_create=may_create, may_migrate=may_migrate)
         self.location = self._database.location
         self._shared = SharedSession(self._database, FREQUENT)
         self._producer = Producer(self._database, self._shared)
@@ -134,11 +136,11 @@ class PostgresEngine(Engine):
         return diagnostics.examine(self._database)
 
     def identify(self) -> str:
-        """Return the schema's random id, or "" if it is missing."""
+        """Return the schema's random id, or "" if it is missing or must be migrated."""
         with closing(self._database.connect(installs=False)) as connection:
-            if "dibs_meta" in installer.missing(connection, self._database.schema):
+            if "dibs_installation" in installer.missing(connection, self._database.schema):
                 return ""
-            return f"postgresql schema {installer.read_meta(connection)[1]}"
+            return f"postgresql schema {versions.read_with_installation(connection)[1]}"
 
     @contextmanager
     def lock_moves(self) -> Iterator[None]:

@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 
 from dibs.brokers.postgres.libpq.binding import storable
+from dibs.brokers.postgres.versions import ADMITTED
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate.parking import gated_ids
 from dibs.brokers.sql.rows import shift
@@ -25,10 +26,10 @@ from dibs.model.keys import read_keys
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.selection import visible_tags
 
-FUNCTION = "dibs_enqueue_2"
+FUNCTION = "dibs_enqueue_batch"
 #: Follows a call, and takes the lock timeouts of the commit and of the call. They differ because a commit that
 #: notifies waits for all other such commits of the server.
-WITH_TIMEOUTS = "set_config('lock_timeout', ?, true) FROM set_config('lock_timeout', ?, true)"
+WITH_TIMEOUTS = f"set_config('lock_timeout', ?, true) FROM set_config('lock_timeout', ?, true) WHERE {ADMITTED}"
 ENQUEUE = f"SELECT {FUNCTION}(?), {WITH_TIMEOUTS}"
 
 #: The server refuses a `jsonb` value of 256 MiB.
@@ -147,7 +148,7 @@ def row_values(new: Iterable[rows.JobRow], skew: int) -> list[_Job]:
 
 
 def batches(jobs: Sequence[_Job]) -> Iterator[str]:
-    """Yield the parameters of `dibs_insert_1` for these values. Usually one is enough."""
+    """Yield the parameters of `dibs_insert` for these values. Usually one is enough."""
     if len(text := _to_text(_to_batch(jobs))) <= _MOST_BYTES or len(jobs) == 1:
         yield text
         return

@@ -12,12 +12,13 @@ from operator import attrgetter
 from typing import Any
 
 from dibs.brokers.postgres import enqueueing
+from dibs.brokers.postgres.versions import ADMITTED
 from dibs.brokers.sql import rows
 from dibs.brokers.tables.states import READY
 
 #: Like `enqueueing.ENQUEUE`, both take the two timeouts last.
-ONE = f"SELECT dibs_enqueue_one_1({', '.join('?' * 20)})"
-ALIKE = f"SELECT dibs_enqueue_alike_1({', '.join('?' * 19)}), {enqueueing.WITH_TIMEOUTS}"
+ONE = f"SELECT dibs_enqueue_one({', '.join('?' * 20)}) WHERE {ADMITTED}"
+ALIKE = f"SELECT dibs_enqueue_alike({', '.join('?' * 19)}), {enqueueing.WITH_TIMEOUTS}"
 
 #: The fewest jobs for `ALIKE`. Each call is a subtransaction, and over 64 in one commit slow the whole server down.
 _MANY = 32

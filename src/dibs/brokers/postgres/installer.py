@@ -1,10 +1,8 @@
-"""Creates dibs' schema, or the parts that it lacks, from the files in `schema/`.
+"""Creates dibs' schema from the files in `schema/`, migrates an older one, or adds the objects that one lacks.
 
-The schema is permanent: a release may only add objects and columns, so that old and new workers run together. A
-changed function gets a new version in its name, and the superseded one moves to `schema/older.sql`. If nothing is
-missing, no right to create anything is needed.
-New objects get the owner and the rights of the older ones. Only the public `dibs_enqueue` is replaced, so that it
-calls its newest version. No Python program needs that, so a role that may not do it goes on.
+One statement does all of that, for dibs itself and for `dibs schema`. A migration runs the steps of `migration.py`,
+and replaces the functions in place. New objects get the owner and the rights of the older ones. If the schema is
+whole and up to date, no right to create anything is needed.
 """
 
 from __future__ import annotations
@@ -15,31 +13,34 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import resources
+from typing import NamedTuple
 
-from dibs.brokers.postgres import rights, url_options
-from dibs.brokers.postgres.libpq.binding import dollar_quote, literal, qualify, quote
+from dibs.brokers.postgres import migration, rights, url_options
+from dibs.brokers.postgres.libpq.binding import dollar_quote, literal, literal_array, qualify, quote
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
-from dibs.errors import AccessRefused, BrokerBusy, StoreGone
-from dibs.model.diagnostics import OutdatedEnqueue
+from dibs.brokers.postgres.versions import SCHEMA_VERSION, STORED
+from dibs.brokers.tables.versions import OLDER_WORKERS, SHUT_OUT, describe_migration
+from dibs.errors import AccessRefused, BrokerBusy
 from dibs.model.url import Address
 from dibs.text import notices
 from dibs.text.commands import command
 from dibs.version import VERSION
 
-#: See `dibs_meta`.
-SCHEMA_VERSION = 1
-
 _FILES = (
     *("meta.sql", "jobs.sql", "tables.sql", "workers.sql", "gate.sql", "rates.sql", "turns.sql", "order.sql"),
     *("flows.sql", "errors.sql", "transitions.sql", "enqueueing.sql", "reconciling.sql", "pictures.sql"),
-    *("batches.sql", "older.sql", "public.sql", "sql_calls.sql", "requeueing.sql", "crowding.sql"),
-    *("sql_enqueue.sql", "journal.sql", "large_jobs.sql", "idling.sql"),
+    *("batches.sql", "sql_enqueue.sql", "public.sql", "sql_calls.sql", "requeueing.sql", "crowding.sql"),
+    *("journal.sql", "large_jobs.sql", "idling.sql"),
 )
 _STATEMENT = re.compile(r"(?s)(?:\s|--[^\n]*)*+((?:--[^\n]*|\$\$.*?\$\$|'[^']*'|[^;])++);")
-_CREATED = re.compile(r"CREATE (?:\w+ )+?(dibs_\w+)|ALTER TABLE (dibs_\w+)\s+ADD COLUMN (\w+)")
+_CREATED = re.compile(r"CREATE (?:\w+ )+?(dibs_\w+)")
+#: A migration does not replace these functions. They keep the schema's id, and what an administrator has set.
+_PERMANENT = {"dibs_installation", "dibs_enqueue", "dibs_job"}
 
 #: Seconds between two attempts, in which the statements that had to wait can run.
 _PAUSE = 0.5
+#: The most seconds that the server may work on one attempt.
+_LONGEST = 3600.0
 # Served by the catalogs' indexes of names. NULL if the schema is missing.
 _PRESENT = """(SELECT ARRAY(
     SELECT relname::text FROM pg_class WHERE relname >= 'dibs_' AND relname < 'dibs`' AND relnamespace = n.oid
@@ -47,13 +48,23 @@ _PRESENT = """(SELECT ARRAY(
     SELECT proname::text FROM pg_proc WHERE proname >= 'dibs_' AND proname < 'dibs`' AND pronamespace = n.oid
     UNION ALL
     SELECT typname::text FROM pg_type WHERE typname >= 'dibs_' AND typname < 'dibs`' AND typnamespace = n.oid
-    UNION ALL
-    SELECT relname || '.' || attname FROM pg_class c, pg_attribute
-    WHERE relname = ANY ({extended}::name[]) AND relnamespace = n.oid AND attrelid = c.oid
 ) FROM pg_namespace n WHERE nspname = {schema})"""
+_DEFAULT_VERSION = """(
+SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adnum = 1 AND adrelid = (
+    SELECT oid FROM pg_class
+    WHERE relname = 'dibs_meta' AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = {schema})))"""
+
 _BEGINNING = """
 DECLARE
+    known text[] := {known};
     present text[];
+    -- The objects that keep their rights, and those of them whose rights pass to new objects.
+    settled text[];
+    models text[] := array_remove(known, 'dibs_meta');
+    schema oid;
+    stored_version integer := {version};
+    stored_oldest integer := {version};
+    change text;
     -- The script may be part of a migration, whose later statements must keep their settings.
     own_lock_timeout text := current_setting('lock_timeout');
     own_check text := current_setting('check_function_bodies');
@@ -68,72 +79,81 @@ IF present IS NULL THEN
     CREATE SCHEMA {schema};
     present := '{{}}';
 END IF;
+schema := {name}::regnamespace;
+settled := present;
+IF 'dibs_meta' = ANY (present) THEN
+    SELECT version, oldest INTO stored_version, stored_oldest FROM ({stored}) AS stored;
+END IF;
+IF stored_oldest > {version} THEN
+    RAISE SQLSTATE 'DB002' USING MESSAGE = format({shut_out}, stored_version);
+END IF;
 """
-#: What `dibs_enqueue` must call, and a pattern of its older versions. That of a later release stays.
-_ENQUEUE, _OLDER_ENQUEUE = "dibs_enqueue_call_3", "dibs_enqueue_call_[12](?=[(])"
-# Served by the catalog's index of names. The application may have other functions of that name.
-_OUTDATED = """
-pg_proc JOIN pg_namespace n ON n.oid = pronamespace
-WHERE proname = 'dibs_enqueue' AND nspname = {schema} AND pg_get_function_sqlbody(pg_proc.oid) ~ '{older}'
-"""
-_WHO_REPLACES = """
-SELECT CASE WHEN has_schema_privilege(proowner, n.oid, 'CREATE') THEN pg_get_userbyid(proowner)::text END,
-       pg_has_role(proowner, 'USAGE') AND has_schema_privilege(n.oid, 'CREATE')
-           AND current_setting('transaction_read_only') = 'off'
-FROM {outdated}
-"""
-# The definition is edited, so it keeps what an administrator has set with ALTER.
-_REDIRECT = """
+# It calls no function of dibs, because those may have other names. consumer/lease.py has the signs of life. A lease
+# can outlast its worker, so an attempt that meets only leases is repeated, like one that meets a lock.
+_REFUSE_WORKERS = """
 DECLARE
-    outdated record;
+    alive text;
+    is_certain boolean;
 BEGIN
-    FOR outdated IN SELECT pg_get_functiondef(pg_proc.oid) AS definition, proowner::regrole AS owner FROM {outdated}
-    LOOP
-        EXECUTE regexp_replace(outdated.definition, '{older}', '{newest}', 'g');
-    END LOOP;
-EXCEPTION WHEN insufficient_privilege THEN
-    RAISE WARNING USING MESSAGE = 'dibs_enqueue stays that of an older version. A superuser, or its owner '
-        || outdated.owner || ' with CREATE on the schema, must run this SQL too.';
+    LOCK TABLE dibs_workers IN SHARE ROW EXCLUSIVE MODE;
+    SELECT string_agg(host || ':' || pid, ', ' ORDER BY id), bool_or(has_lock) INTO alive, is_certain
+    FROM dibs_workers LEFT JOIN LATERAL (
+        SELECT beat, lease, boot = pg_postmaster_start_time() AND lock IS NOT NULL AS has_lock, lock AS key
+        FROM dibs_sessions WHERE worker = id ORDER BY beat DESC LIMIT 1) AS its ON true
+    WHERE CASE WHEN has_lock THEN NOT pg_try_advisory_xact_lock_shared(key)
+               ELSE clock_timestamp() < coalesce(lease, '15 s') + greatest(
+                   beat, pg_postmaster_start_time(), to_timestamp(started / 1000.0)) END;
+    IF alive IS NOT NULL THEN
+        RAISE USING ERRCODE = CASE WHEN is_certain THEN 'DB001' ELSE '55P03' END, MESSAGE = format({refusal}, alive);
+    END IF;
 END;
 """
-# A trigger's role may have EXECUTE on only the functions that its calls have needed so far.
-_GRANT_TO_CALLERS = """
-DECLARE
-    change text;
-BEGIN
-    FOR change IN
-        SELECT 'GRANT EXECUTE ON FUNCTION ' || needed.oid::regprocedure || ' TO '
-               || CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
-        FROM pg_proc AS older, aclexplode(older.proacl), pg_proc AS needed
-        WHERE '{newest}' <> ALL (present) AND older.proname = 'dibs_enqueue_call_2'
-          AND older.pronamespace = {schema}::regnamespace AND needed.pronamespace = older.pronamespace
-          AND needed.proname IN ('{newest}', 'dibs_warn_2') AND pg_has_role(needed.proowner, 'USAGE')
-          AND NOT has_function_privilege(grantee, needed.oid, 'EXECUTE')
-    LOOP
-        EXECUTE change;
-    END LOOP;
-END;
+# The server cancels an autovacuum only for a wait of `deadlock_timeout`. The tables that an enqueue begins with come
+# first, or a deadlock could abort the application's transaction.
+_LOCK = """
+change := date_part('epoch', current_setting('deadlock_timeout')::interval) + 1 || 's';
+PERFORM set_config('lock_timeout', change, true);
+EXECUTE 'LOCK TABLE ' || (
+    SELECT string_agg(oid::regclass::text, ', '
+                      ORDER BY array_position('{dibs_meta, dibs_tasks, dibs_calls}', relname))
+    FROM pg_class WHERE relnamespace = schema AND relkind = 'r' AND relname::text = ANY (known));
+"""
+_RECORD = """
+UPDATE dibs_meta SET version = DEFAULT, oldest = DEFAULT;
+IF NOT FOUND THEN
+    INSERT INTO dibs_meta DEFAULT VALUES;
+END IF;
+PERFORM set_config('dibs.migrated_from', stored_version::text, true);
 """
 _END = """
 PERFORM set_config('lock_timeout', own_lock_timeout, true), set_config('check_function_bodies', own_check, true);
 END
 """
-_META = "SELECT coalesce(max(version), 1), dibs_installation_1() FROM dibs_meta"
+_MIGRATED_FROM = "SELECT CAST(nullif(current_setting('dibs.migrated_from', true), '') AS integer)"
 _PUBLICATION = """
 SELECT min(pubname::text) FROM pg_publication_tables WHERE schemaname = ? AND tablename = ANY (CAST(? AS name[]))
 """
 
 
+class Survey(NamedTuple):
+    """What the catalogs say about a schema."""
+
+    #: The keys of `objects` that the database lacks, after "" if it lacks the schema.
+    missing: list[str]
+    #: Nothing is missing, and the tables have the form of this version. The row of `dibs_meta` may still differ.
+    is_current: bool
+
+
 @functools.cache
 def objects() -> dict[str, list[str]]:
-    """Return the statements that create each object or `table.column`, in order. Their names are not qualified."""
+    """Return the statements that create each object, in order. Their names are not qualified."""
     found: dict[str, list[str]] = {}
     statements: list[str] = []
     for name in _FILES:
         file = resources.files("dibs.brokers.postgres").joinpath("schema", name)
         for statement in _STATEMENT.findall(file.read_text("utf-8")):
             if created := _CREATED.match(statement):
-                statements = found[created[1] or f"{created[2]}.{created[3]}"] = []
+                statements = found[created[1]] = []
             statements.append(statement)
     return found
 
@@ -144,47 +164,41 @@ def tables() -> dict[str, str]:
 
 
 def missing(connection: PostgresConnection, schema: str) -> list[str]:
-    """Return the keys of `objects` that programs need and the database lacks, after "" if it lacks the schema."""
-    return ask_missing(connection, schema)()
+    """Return `Survey.missing`."""
+    return survey(connection, schema)().missing
 
 
-def ask_missing(connection: PostgresConnection, schema: str) -> Callable[[], list[str]]:
-    """Queue the question of `missing`. Return a function that reads the answer."""
-    rows = connection.execute_verbatim(f"SELECT {_present(schema)}")
+def lacks_functions(lacking: list[str]) -> bool:
+    """Tell from `Survey.missing` whether only the tables were copied."""
+    return "dibs_meta" not in lacking and {"dibs_installation", "dibs_installation_1"}.issubset(lacking)
 
-    def read() -> list[str]:
-        (present,) = rows.fetchone()
-        needed = [name for name in objects() if name != _ENQUEUE]
-        return ["", *needed] if present is None else [name for name in needed if name not in present]
+
+def survey(connection: PostgresConnection, schema: str) -> Callable[[], Survey]:
+    """Queue a question that cannot fail. Return a function that reads the answer."""
+    rows = connection.execute_verbatim(f"SELECT {_PRESENT}, {_DEFAULT_VERSION}".format(schema=literal(schema)))
+
+    def read() -> Survey:
+        present, version = rows.fetchone()
+        lacking = ["", *objects()] if present is None else [name for name in objects() if name not in present]
+        return Survey(lacking, not lacking and version == str(SCHEMA_VERSION))
 
     return read
 
 
-def ask_outdated(connection: PostgresConnection, schema: str) -> Callable[[], OutdatedEnqueue | None]:
-    """Queue the question whether `dibs_enqueue` calls an older version. Return a function that reads the answer."""
-    rows = connection.execute_verbatim(_WHO_REPLACES.format(outdated=_outdated(schema)))
-    return lambda: next((OutdatedEnqueue(owner=owner, may_replace=may) for owner, may in rows), None)
+def install(connection: PostgresConnection, schema: str, location: str, *, timeout: float) -> None:
+    """Create, complete or migrate the schema.
 
-
-def read_meta(connection: PostgresConnection) -> tuple[int, str]:
-    """Return the schema's version and its random id."""
-    try:
-        version, installation = connection.execute(_META).fetchone()
-    except StoreGone as error:
-        raise StoreGone(
-            "dibs' schema is incomplete: it was copied without its functions, or has just been dropped. Nothing was "
-            f"stored. For the fix, run: {command('doctor')}"
-        ) from error
-    return version, installation
-
-
-def install(connection: PostgresConnection, schema: str, *, timeout: float) -> None:
-    """Create what is missing. Raise `BrokerBusy` if a table that must change stays in use for `timeout`."""
+    Raises:
+        StoreUnusable: an older worker is connected.
+        BrokerBusy: a table stays in use for `timeout`, or the lease of an older worker lasts that long.
+    """
     deadline = time.monotonic() + timeout
     new_tables = sorted(tables().keys() & missing(connection, schema))
+    usual_timeout, connection.timeout = connection.timeout, _LONGEST
     while True:
         try:
             connection.execute_verbatim(_script(schema))
+            migrated = connection.execute(_MIGRATED_FROM)
             connection.commit()
         except BrokerBusy:
             if time.monotonic() + _PAUSE > deadline:
@@ -192,22 +206,25 @@ def install(connection: PostgresConnection, schema: str, *, timeout: float) -> N
             time.sleep(_PAUSE)
         else:
             break
-    if new_tables:
-        _warn_of_tables(connection, schema, new_tables)
-
-
-def _warn_of_tables(connection: PostgresConnection, schema: str, new_tables: list[str]) -> None:
-    if schema == "public":
+    connection.timeout = usual_timeout
+    if (version := migrated.fetchone()[0]) is not None:
+        notices.log(describe_migration(location, version, SCHEMA_VERSION))
+    if new_tables and schema == "public":
         notices.log(
             "dibs has created tables in the schema public. A migration tool that compares this schema with your "
             "models, such as Alembic or Prisma, will propose to drop them, with all jobs. Exclude the tables dibs_* "
             "in that tool. On a new installation, remove schema=public from dibs' URL instead."
         )
+    if changed := new_tables if version is None else list(tables()):
+        _warn_of_publication(connection, schema, changed)
+
+
+def _warn_of_publication(connection: PostgresConnection, schema: str, changed: list[str]) -> None:
     with suppress(AccessRefused):
-        if publication := connection.execute(_PUBLICATION, (schema, new_tables)).fetchone()[0]:
+        if publication := connection.execute(_PUBLICATION, (schema, changed)).fetchone()[0]:
             notices.log(
-                f"dibs has created tables that are part of the publication {publication!r}. A subscriber of logical "
-                "replication stops until it has them too. On each subscriber, run ALTER SUBSCRIPTION with REFRESH "
+                f"dibs has created or changed tables of the publication {publication!r}. A subscriber of logical "
+                "replication stops until it has the same. On each subscriber, run ALTER SUBSCRIPTION with REFRESH "
                 f"PUBLICATION after the SQL from: {command('schema')}"
             )
 
@@ -216,28 +233,37 @@ def script_for_administrator(address: Address, role: str | None) -> str:
     """Return the SQL that does as `install`, and lets a role use the schema. Default: the URL's user, if any."""
     schema = url_options.schema_of(address)
     role = role or url_options.for_libpq(address).get("user")
-    heading = f"-- dibs {VERSION}. This creates only what is missing, so run it again after each upgrade.\n"
+    heading = (
+        f"-- dibs {VERSION}. This creates the schema, or migrates an older one. It can run any number of times.\n"
+    )
     return heading + _script(schema, rights.grant(schema, role) if role else "") + ";"
 
 
 def _script(schema: str, grants: str = "") -> str:
     """Return one statement, so that a frozen client holds no lock."""
-    parts = [_BEGINNING.format(present=_present(schema), schema=quote(schema))]
+    beginning = _BEGINNING.format(
+        known=literal_array(objects()),
+        version=SCHEMA_VERSION,
+        present=_PRESENT.format(schema=literal(schema)),
+        schema=quote(schema),
+        name=literal(quote(schema)),
+        stored=qualify(STORED, schema),
+        shut_out=literal(SHUT_OUT.format("%s")),
+    )
+    refusal = _REFUSE_WORKERS.format(refusal=literal(OLDER_WORKERS.format("%s")))
+    before = f"IF stored_version < {migration.OLDEST} THEN{refusal}END IF;{_LOCK}{migration.before_objects()}"
+    parts = [beginning, _if_older(qualify(before, schema))]
     for name, statements in objects().items():
-        wanted = statements[:1] if name == "dibs_enqueue_call_2" else statements  # `_REDIRECT` does the rest
-        own = "".join(f"{qualify(statement, schema)};\n" for statement in wanted)
-        parts.append(f"IF '{name}' <> ALL (present) THEN\n{own}END IF;\n")
-    redirect = _REDIRECT.format(outdated=_outdated(schema), older=_OLDER_ENQUEUE, newest=_ENQUEUE)
-    of_callers = _GRANT_TO_CALLERS.format(schema=literal(quote(schema)), newest=_ENQUEUE)
-    body = "\n".join([*parts, redirect, rights.inherit(schema, objects()), of_callers, grants, _END])
+        text, condition = "".join(f"{qualify(each, schema)};\n" for each in statements), f"'{name}' <> ALL (present)"
+        if text.startswith("CREATE FUNCTION") and name not in _PERMANENT:
+            text = text.replace("CREATE", "CREATE OR REPLACE", 1)
+            condition += f" OR stored_version < {SCHEMA_VERSION}"
+        parts.append(f"IF {condition} THEN\n{text}END IF;\n")
+    after = qualify(migration.after_objects(objects()) + _RECORD, schema)
+    body = "\n".join([*parts, rights.INHERIT, _if_older(after), grants, _END])
     mark = dollar_quote(body)
     return f"DO {mark}{body}{mark}"
 
 
-def _outdated(schema: str) -> str:
-    return _OUTDATED.format(schema=literal(schema), older=_OLDER_ENQUEUE)
-
-
-def _present(schema: str) -> str:
-    extended = ",".join(name.partition(".")[0] for name in objects() if "." in name)
-    return _PRESENT.format(extended=literal(f"{{{extended}}}"), schema=literal(schema))
+def _if_older(statements: str) -> str:
+    return f"IF stored_version < {SCHEMA_VERSION} THEN\n{statements}END IF;\n"

@@ -23,7 +23,7 @@ _shared_by_inputs = itemgetter(*map(statements.INPUT_COLUMNS.index, ("job", "mus
 
 
 def rows_of(members: Sequence[Message], prefix: str, now: int) -> dict[str, list[Any]]:
-    """Return the "steps", "inputs" and "flows" for `dibs_insert_flows_1`.
+    """Return the "steps", "inputs" and "flows" for `dibs_insert_flows`.
 
     The server takes longer to parse JSON than to insert it. So neighbouring rows that differ only in an id are one
     array, whose last item lists those ids.

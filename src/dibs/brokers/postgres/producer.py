@@ -23,7 +23,7 @@ from typing import cast
 from dibs.brokers.postgres import enqueueing, errors, fast_path, timeouts
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.libpq.connection import PostgresConnection, PostgresCursor
-from dibs.brokers.postgres.session import PostgresSession
+from dibs.brokers.postgres.session import ADMIT, PostgresSession
 from dibs.brokers.postgres.shared_session import SharedSession
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sql.transitions import Transaction, transaction
@@ -52,10 +52,10 @@ _TRY_ALONE = "alone"
 _LOCK_TIMEOUT, _REPEATED_LOCK_TIMEOUT = 1.0, 0.05
 #: A job that is kept for fewer seconds may be done and deleted when a repetition arrives, and would run twice.
 _BRIEFLY = 60.0
-#: Parsing and planning it would take a tenth of the time of an enqueue.
-FREQUENT = (fast_path.ONE,)
+#: Parsing and planning them would take a tenth of the time of an enqueue.
+FREQUENT = (fast_path.ONE, ADMIT)
 # The default method, pglz, would take most of the time of a large job. Readers get the same bytes either way.
-_PREFER_LZ4 = "SELECT dibs_prefer_compression_1('lz4')"
+_PREFER_LZ4 = "SELECT dibs_prefer_compression('lz4')"
 #: The server compresses rows from about this size.
 _COMPRESSED_BYTES = 2000
 # Served by the index of the ids.

@@ -1,11 +1,9 @@
 """The rights that a role needs on dibs' schema, and a way to ask for them that cannot abort a transaction.
 
-Each release demands them on every `dibs_*` object, also on those of later releases. So an upgrade passes them on.
+dibs demands them on every `dibs_*` object, so a migration passes them on to new ones.
 """
 
 from __future__ import annotations
-
-from collections.abc import Iterable
 
 from dibs.brokers.postgres.libpq.binding import literal, quote
 
@@ -34,7 +32,6 @@ FROM (SELECT name, to_regnamespace(name)::oid AS schema FROM quote_ident(?) AS n
 _GRANT = """
 GRANT USAGE ON SCHEMA {schema} TO {role};
 DECLARE
-    schema oid := {name}::regnamespace;
     rights text;
 BEGIN
     FOR rights IN
@@ -51,14 +48,9 @@ BEGIN
     END LOOP;
 END;
 """
-#: Version 0.4.0 added these without passing rights on, so they do not show what a role is meant to have.
-_UNGRANTED = {
-    *("dibs_cancel_backlog", "dibs_catalogs", "dibs_covers", "dibs_holds", "dibs_passes"),
-    *("dibs_add_queue_and_tags_1", "dibs_enqueue_alike_1", "dibs_enqueue_one_1", "dibs_prefer_compression_1"),
-}
 # The older objects whose rights count are models. A sequence has its name from PostgreSQL.
 _OBJECTS = """
-SELECT *, name <> ALL (present) AS is_new, name = ANY (present) AND may_be_model AS is_model FROM (
+SELECT *, name <> ALL (settled) AS is_new, name = ANY (settled) AND may_be_model AS is_model FROM (
     SELECT CASE relkind WHEN 'S' THEN 'SEQUENCE' WHEN 'c' THEN 'TYPE' ELSE 'TABLE' END, oid, relname::text,
            oid::regclass::text, relowner,
            coalesce(relacl, acldefault(CASE relkind WHEN 'S' THEN 's' ELSE 'r' END::"char", relowner)),
@@ -70,16 +62,14 @@ SELECT *, name <> ALL (present) AS is_new, name = ANY (present) AND may_be_model
     FROM pg_proc WHERE pronamespace = schema AND starts_with(proname, 'dibs_')
 ) AS found (kind, id, name, target, owner, acl, may_be_model)
 """
-_INHERIT = """
+#: Gives new objects the owner and the rights of the older ones. `installer.py` declares its variables.
+INHERIT = f"""
 DECLARE
-    schema oid := {name}::regnamespace;
-    models text[] := {models};
     heir regrole := (SELECT relowner FROM pg_class WHERE relnamespace = schema AND relname = 'dibs_meta');
-    change text;
 BEGIN
     -- New objects belong to the owner of the older ones, so that it can make the next upgrade.
     FOR change IN
-        SELECT 'ALTER ' || kind || ' ' || target || ' OWNER TO ' || heir FROM ({objects}) AS objects
+        SELECT 'ALTER ' || kind || ' ' || target || ' OWNER TO ' || heir FROM ({_OBJECTS}) AS objects
         WHERE is_new AND kind <> 'SEQUENCE' AND owner <> heir AND pg_has_role(heir, 'USAGE')
     LOOP
         BEGIN
@@ -90,7 +80,7 @@ BEGIN
     END LOOP;
     -- A right that a role has on all older objects of a kind extends to the new ones. The role 0 is PUBLIC.
     FOR change IN
-        WITH objects AS ({objects}), granted AS (
+        WITH objects AS ({_OBJECTS}), granted AS (
             SELECT DISTINCT kind, grantee, privilege_type AS verb, option
             FROM objects, aclexplode(acl), unnest(ARRAY['', ' WITH GRANT OPTION']) AS option
             WHERE is_model AND (option = '' OR is_grantable OR grantee = owner)
@@ -114,20 +104,9 @@ BEGIN
         EXECUTE change;
     END LOOP;
 END;
-"""
-
-
-def inherit(schema: str, known: Iterable[str]) -> str:
-    """Return the PL/pgSQL that gives new objects the owner and the rights of the older ones, which it leaves alone.
-
-    It expects the names of the older objects in the variable `present`. `known` has the names of this release.
-    """
-    # Only an installer writes to `dibs_meta`.
-    models = ",".join(name for name in known if name not in _UNGRANTED and name != "dibs_meta")
-    return _INHERIT.format(name=literal(quote(schema)), models=literal(f"{{{models}}}"), objects=_OBJECTS)
+"""  # noqa: S608 -- of constants
 
 
 def grant(schema: str, role: str) -> str:
     """Return the PL/pgSQL that gives a role these rights, and none on an application's tables in the same schema."""
-    schema, role = quote(schema), quote(role)
-    return _GRANT.format(schema=schema, role=role, name=literal(schema), grantee=literal(role))
+    return _GRANT.format(schema=quote(schema), role=quote(role), grantee=literal(quote(role)))

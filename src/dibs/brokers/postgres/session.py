@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 
 import msgspec
 
@@ -14,6 +14,7 @@ from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.errors import ConnectionLost
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.tables.job_table import PostgresJobTable
+from dibs.brokers.postgres.versions import ADMITTED
 from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.workers import Worker
@@ -21,6 +22,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
 
+ADMIT = f"SELECT {ADMITTED}"
 _MAY_ADD_QUEUES = """
 SELECT NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'
    AND has_table_privilege('dibs_queues'::regclass, 'INSERT')
@@ -30,11 +32,11 @@ _STATUS = msgspec.json.Decoder(WorkerInfo)
 
 # The functions are served by the primary keys.
 _ALIVE = """
-SELECT id FROM unnest(CAST(? AS bigint[])) AS id, dibs_session_1(id) AS its
-WHERE boot = pg_postmaster_start_time() AND beat + lease > clock_timestamp() AND NOT dibs_is_unlocked_1(its)
+SELECT id FROM unnest(CAST(? AS bigint[])) AS id, dibs_session(id)
+WHERE boot = pg_postmaster_start_time() AND beat + lease > clock_timestamp() AND NOT dibs_is_unlocked(boot, lock)
 """
-_STATUSES = "SELECT id, status FROM unnest(CAST(? AS bigint[])) AS id, dibs_session_1(id)"
-_OTHERS = "SELECT queues, (dibs_session_1(id)).status FROM dibs_workers WHERE id <> ?"
+_STATUSES = "SELECT id, status FROM unnest(CAST(? AS bigint[])) AS id, dibs_session(id)"
+_OTHERS = "SELECT queues, (dibs_session(id)).status FROM dibs_workers WHERE id <> ?"
 
 
 class PostgresSession(Session):
@@ -57,9 +59,12 @@ class PostgresSession(Session):
     def read(self) -> AbstractContextManager[None]:
         return self._connection.reading()
 
-    def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[None]:  # noqa: ARG002
+    @contextmanager
+    def write(self, *, size: int = 0, is_enqueue: bool = False) -> Iterator[None]:  # noqa: ARG002
         """Run a READ COMMITTED transaction. It takes one round trip if no result is read before its end."""
-        return self._connection.transaction()
+        with self._connection.transaction():
+            self._connection.execute(ADMIT)
+            yield
 
     def may_add_queues(self) -> bool:
         return bool(self._connection.execute(_MAY_ADD_QUEUES).fetchone()[0])

@@ -35,8 +35,8 @@ FEW_WORKERS = 4
 #: Each further worker adds these seconds to a rest, and to the pauses of a resting worker that gets no notification.
 _REST_PER_WORKER = 0.01
 
-WAKE = "SELECT dibs_wake_2(queue) FROM unnest(CAST(? AS text[])) AS queue"
-WAKE_WAITERS = "SELECT dibs_wake_waiters_1()"
+WAKE = "SELECT dibs_wake(queue) FROM unnest(CAST(? AS text[])) AS queue"
+WAKE_WAITERS = "SELECT dibs_wake_waiters()"
 TELL = "SELECT pg_notify('dibs', ?)"
 
 

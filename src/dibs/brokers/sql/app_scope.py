@@ -16,7 +16,7 @@ from dibs.model.names import family_of, is_family
 #: A condition on the list of queues: the name begins with the prefix, but the stored claims give it to another app.
 IS_UNCLAIMED = """
 substr(name, 1, length(:prefix)) = :prefix AND substr(name, length(:prefix) + 1) LIKE '%.%' AND coalesce(
-    (SELECT max(CASE WHEN namespace = :prefix THEN 1 ELSE 0 END) FROM dibs_owners WHERE queue = name),
+    (SELECT max(CASE WHEN owner = :prefix THEN 1 ELSE 0 END) FROM dibs_owners WHERE queue = name),
     length(:prefix)) = 0
 """
 # Reads the list of queues, and the primary key of dibs_owners for each.
@@ -27,9 +27,9 @@ SELECT id FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND queue || '' IN (SELECT value FROM json_each(?))
 """
 # Served by the primary key.
-_IS_CLAIMED = "SELECT 1 FROM dibs_owners WHERE queue = ? AND namespace = ?"
-_OWNER = "SELECT (SELECT min(namespace) FROM dibs_owners WHERE queue = name) FROM dibs_queues WHERE name = ?"
-CLAIM = "INSERT INTO dibs_owners (queue, namespace) VALUES (?, ?) ON CONFLICT DO NOTHING"
+_IS_CLAIMED = "SELECT 1 FROM dibs_owners WHERE queue = ? AND owner = ?"
+_OWNER = "SELECT (SELECT min(owner) FROM dibs_owners WHERE queue = name) FROM dibs_queues WHERE name = ?"
+CLAIM = "INSERT INTO dibs_owners (queue, owner) VALUES (?, ?) ON CONFLICT DO NOTHING"
 
 
 class AppScope:

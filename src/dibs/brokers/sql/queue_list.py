@@ -15,7 +15,7 @@ from dibs.brokers.tables import occupied
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import DEAD, DELAYED, READY
 
-_ADD = "INSERT INTO dibs_queues (name) VALUES (?) ON CONFLICT DO NOTHING"
+_ADD = "INSERT INTO dibs_queues (name, is_paused) VALUES (?, 0) ON CONFLICT DO NOTHING"
 # Served by the index of each state, with one lookup for each queue that has such jobs.
 UNLISTED = f"""
 SELECT name FROM ({occupied.queues_with(READY, DELAYED, DEAD)}) AS used

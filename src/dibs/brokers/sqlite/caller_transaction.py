@@ -1,6 +1,6 @@
 """Stores jobs on a connection that does not belong to the store, and takes none of the store's locks.
 
-The connection may already hold the write lock, so missing tables are created in its transaction too.
+The connection may already hold the write lock, so the tables are created or migrated in its transaction too.
 """
 
 from __future__ import annotations
@@ -18,11 +18,12 @@ from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sqlite.enqueueing import choose_inserter, insert_each, outcome_of
 from dibs.brokers.sqlite.storage.deadlocks import file_of
 from dibs.brokers.sqlite.storage.errors import Busy, translated
-from dibs.brokers.sqlite.storage.store import busy_text, check_known, check_owner, open_connection
+from dibs.brokers.sqlite.storage.store import busy_text, check_known, check_owner, is_older, migrate, open_connection
 from dibs.brokers.sqlite.storage.transactions import begin
 from dibs.brokers.tables import schema
 from dibs.errors import BadOption, BrokerBusy, DibsError, StoreUnusable, UsageError
 from dibs.process.lending import Lent
+from dibs.text import notices
 
 #: In older versions, a checkpoint of the caller's connection can corrupt the file. See `storage/wal_checkpoints.py`.
 _SAFE_CHECKPOINTS = (3, 51, 3)
@@ -100,6 +101,15 @@ def default_text(connection: sqlite3.Connection) -> Iterator[None]:
         connection.text_factory = factory
 
 
+@contextmanager
+def _plain_rows(connection: sqlite3.Connection) -> Iterator[None]:
+    factory, connection.row_factory = connection.row_factory, None
+    try:
+        yield
+    finally:
+        connection.row_factory = factory
+
+
 def raise_lost(given: Any, cause: DibsError) -> NoReturn:
     """Report that SQLite has ended the caller's transaction. A program that catches dibs' errors would commit."""
     error = sqlite3.OperationalError(f"SQLite has rolled back the whole transaction, also your own writes. {cause}")
@@ -124,9 +134,10 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
                 check_owner(cursor, path, may_share=may_share)
                 with _all_or_nothing(cursor):
                     schema.create(cursor)
+            elif is_older(cursor):
+                with _all_or_nothing(cursor), _plain_rows(connection):
+                    notices.log(migrate(connection, path.resolve()))
             check_known(cursor, path)
-            if jobs.rows:  # plain jobs need none of the additions
-                schema.extend(cursor)
             with _all_or_nothing(cursor):  # the commit is the caller's, so no worker is woken
                 queue_list.add(cursor, jobs.queues)
                 (error,) = insert_each(cursor, inserter, [jobs], path)

@@ -7,7 +7,6 @@ It changes nothing: it creates no table or directory, and runs no migration.
 from __future__ import annotations
 
 import os
-import re
 import socket
 import sqlite3
 import struct
@@ -24,8 +23,8 @@ from dibs.brokers.sqlite.storage import migration
 from dibs.brokers.sqlite.storage.errors import is_corrupt, translate
 from dibs.brokers.sqlite.storage.filesystem import check_mount, check_synced, explain_read_only, is_shared
 from dibs.brokers.sqlite.storage.locks import readers, writers
-from dibs.brokers.sqlite.storage.store import TABLES, check_place, check_reachable
-from dibs.brokers.tables.schema import SCHEMA_VERSION, read_version, statements
+from dibs.brokers.sqlite.storage.store import RELEASED_VERSION, TABLES, check_place, check_reachable
+from dibs.brokers.tables.schema import SCHEMA_VERSION, objects, read_versions
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, READY, RUNNING
 from dibs.errors import BrokerError, StoreUnusable
 from dibs.model.diagnostics import Diagnostics, FileDiagnostics, SqliteDiagnostics, WorkerRow
@@ -93,7 +92,7 @@ def examine_file(path: Path, *, is_allowed: bool, is_deep: bool) -> SqliteDiagno
     try:
         check_reachable(path)
         changes["has_run_directory"] = directory.is_dir()
-        copies = [migration.copy_of(path, version) for version in migration.OLDER]
+        copies = [migration.copy_of(path, version) for version in range(1, SCHEMA_VERSION)]
         changes["copies"] = [str(copy) for copy in copies if copy.exists()]
         changes["is_missing"] = path.parent.is_dir() and not path.exists()
         check_place(path, may_create=False)
@@ -201,12 +200,13 @@ def _content(connection: sqlite3.Connection, directory: Path) -> dict[str, objec
     found: dict[str, object] = {"other_tables": sorted(name for name in tables if not name.startswith("dibs_"))}
     if tables.isdisjoint(("dibs_meta", "dibs_jobs")):
         return found
-    found["schema"] = version = read_version(connection) if "dibs_meta" in tables else None
+    stored = read_versions(connection) if "dibs_meta" in tables else None
+    found["schema"] = version = None if stored is None else stored.as_seen_by(SCHEMA_VERSION)
     if version not in {None, SCHEMA_VERSION}:
         return found
     lost = _find_lost(connection, "TABLE")
-    if version is None:
-        lost["the row of dibs_meta"] = f"INSERT INTO dibs_meta VALUES ({SCHEMA_VERSION});"
+    if version is None:  # a migration does no harm to tables that need none
+        lost["the row of dibs_meta"] = f"INSERT INTO dibs_meta (version) VALUES ({RELEASED_VERSION});"
     found |= {"lost_tables": lost, "lost_indexes": _find_lost(connection, "INDEX")}
     if not lost:
         (found["strange_rows"],) = connection.execute(_STRANGE).fetchone()
@@ -216,10 +216,11 @@ def _content(connection: sqlite3.Connection, directory: Path) -> dict[str, objec
 
 
 def _find_lost(connection: sqlite3.Connection, kind: str) -> dict[str, str]:
-    """Return the missing tables or indexes that dibs creates only in a new file, each with its statement."""
+    """Return the missing tables or indexes, each with its statement."""
     present = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema")}
-    split = (re.sub("--.*", "", statement).split() for statement in statements())
-    return {words[2]: " ".join(words) for words in split if words[1] == kind and words[2] not in present}
+    return {
+        name: f"{text};" for name, text in objects().items() if f" {kind} {name} " in text and name not in present
+    }
 
 
 def _describe_worker(connection: sqlite3.Connection, directory: Path, worker: Worker) -> WorkerRow:

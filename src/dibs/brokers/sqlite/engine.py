@@ -25,7 +25,7 @@ from dibs.brokers.sqlite.storage.deadlocks import TIMEOUT, blocks_wal, refuse_de
 from dibs.brokers.sqlite.storage.permissions import open_file
 from dibs.brokers.sqlite.storage.space import Space
 from dibs.brokers.sqlite.storage.store import Store, check_path
-from dibs.brokers.tables.schema import write_version
+from dibs.brokers.tables.schema import write_page
 from dibs.errors import BrokerBusy, DibsError
 from dibs.ledger.job_info import Ending
 from dibs.model.url import Address
@@ -160,7 +160,7 @@ class SqliteEngine(Engine):
             try:
                 with store.write(connection):
                     try_jobs(opened.session, _CHECK_BODIES)
-                    write_version(connection)
+                    write_page(connection)
             finally:
                 store.limit_waiting(connection, self._timeout)
 
@@ -204,8 +204,6 @@ class SqliteEngine(Engine):
         """Return the open file. Open it first if this process has not, or if it was replaced."""
         opened = self._opened
         if opened is not None and opened.is_usable():
-            if opened.store.lacks_journal:
-                opened.store.add_journal()
             return opened
         with self._opening.get(), forking.using(self._real_path):
             opened = self._opened

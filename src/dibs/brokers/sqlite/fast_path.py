@@ -128,4 +128,6 @@ def _fast_values(index: int) -> str:
 
 
 #: Takes the shared and the own values of one plain job. Inserts nothing if the schema's version has changed.
-INSERT_ONE = f"{_INSERT_FAST} SELECT {_fast_values(0)} FROM dibs_meta WHERE version = {SCHEMA_VERSION}"
+INSERT_ONE = (
+    f"{_INSERT_FAST} SELECT {_fast_values(0)} FROM dibs_meta WHERE {SCHEMA_VERSION} BETWEEN oldest AND version"
+)

@@ -7,7 +7,7 @@ the worker and all its executors have ended.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from dibs.brokers.tables.states import RUNNING
 from dibs.system.identity import boot_id
 from dibs.system.locks import take_presence, unlock
+from dibs.text.commands import shell
 
 if TYPE_CHECKING:
     from dibs.brokers.sql.workers import Worker
@@ -58,6 +59,12 @@ def examine(directory: Path, worker: Worker) -> Iterator[Liveness]:
     finally:
         unlock(descriptor)
         os.close(descriptor)
+
+
+def declare_dead(path: Path, workers: Iterable[int]) -> str:
+    """Return the command with which a user says that these workers of unknown liveness are dead."""
+    ids = ", ".join(map(str, workers))
+    return shell("sqlite3", str(path), f"UPDATE dibs_workers SET boot = 'over' WHERE id IN ({ids})")  # noqa: S608
 
 
 def lock_path(directory: Path, worker: int) -> Path:

@@ -42,13 +42,9 @@ SELECT job, data FROM {BY_KEY} WHERE job IN (SELECT value FROM json_each(?))
 AND CASE WHEN length(data) < 2048 THEN substr(data, 2, 1) IN (?, ?) ELSE false END ORDER BY job, start
 """
 _ADD = "INSERT INTO dibs_journal (job, start, data) VALUES (?, ?, ?) ON CONFLICT DO NOTHING"
-# Served by the primary key, and the next two also by the index of the ids.
+# Served by the primary key, and the next one also by the index of the ids.
 DELETE = f"DELETE FROM {BY_KEY} WHERE job IN (SELECT value FROM json_each(?))"
 DELETE_VOID = f"{DELETE} AND NOT coalesce((SELECT {HAS_HEADER} FROM dibs_jobs WHERE id = job), false)"
-_IS_ORPHAN = "(SELECT 1 FROM dibs_jobs WHERE id = job) IS NULL"
-DELETE_ORPHANS = f"{DELETE} AND {_IS_ORPHAN}"
-# Served by dibs_journal_first.
-NEXT_JOBS = f"SELECT job, {_IS_ORPHAN} FROM dibs_journal WHERE start = 0 AND job > ? ORDER BY job LIMIT ?"
 
 _ENDS: Mapping[int, Literal["done", "dead", "cancelled"]] = {DONE: "done", DEAD: "dead", CANCELLED: "cancelled"}
 
@@ -122,14 +118,3 @@ def delete(connection: Connection, ids: Collection[str]) -> None:
 def delete_void(connection: Connection, ids: Collection[str]) -> None:
     """Do as `delete` for those of the jobs that lack the header."""
     connection.execute(DELETE_VOID, (json.dumps(list(ids)),))
-
-
-def find_orphans(connection: Connection, after: str, most: int) -> tuple[list[str], str]:
-    """Check the next `most` journals. Return the ids of those without a job, and the next `after`: "" at the end."""
-    rows = connection.execute(NEXT_JOBS, (after, most)).fetchall()
-    return [job_id for job_id, is_orphan in rows if is_orphan], rows[-1][0] if len(rows) == most else ""
-
-
-def delete_orphans(connection: Connection, ids: Collection[str]) -> None:
-    """Do as `delete`, unless a job has the id again."""
-    connection.execute(DELETE_ORPHANS, (json.dumps(list(ids)),))

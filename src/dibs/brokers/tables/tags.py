@@ -1,7 +1,6 @@
 """The search index of tags, `dibs_tags`. Begins and ends no transaction.
 
-The index only proposes candidates, and a job's headers decide. An older version of dibs deletes a job without its
-tags and may use the id again; `find_orphans` finds what it left.
+The index only proposes candidates, and a job's headers decide.
 """
 
 from __future__ import annotations
@@ -26,7 +25,6 @@ _TOP, _GROWTH = 256, 16
 INSERT = "INSERT INTO dibs_tags (job, name, text) VALUES (?, ?, ?)"
 # Served by dibs_tags_of.
 _REMOVE = "DELETE FROM dibs_tags WHERE job IN (SELECT value FROM json_each(?))"
-_REMOVE_ORPHANS = _REMOVE + " AND NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job)"  # noqa: S608
 OF_JOBS = """
 SELECT number FROM dibs_tags WHERE job IN (SELECT id FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(:seqs)))
 AND name || '' = :name AND text BETWEEN :low AND :high AND +number < :before ORDER BY +number DESC
@@ -53,10 +51,6 @@ _NEWEST_PREFIX = """
 SELECT number FROM dibs_tags
 WHERE number >= :first AND number < :before AND name || '' = :name AND text BETWEEN :low AND :high
 ORDER BY number DESC LIMIT :top
-"""
-_ORPHANS = """
-SELECT number, CASE WHEN NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job) THEN job END
-FROM dibs_tags WHERE number > ? ORDER BY number LIMIT ?
 """
 _HEADERS = msgspec.json.Decoder(dict[str, Any])
 
@@ -90,17 +84,6 @@ def store(connection: Connection, tags: Mapping[str, Mapping[str, str]]) -> None
 def remove(connection: Connection, ids: Collection[str]) -> None:
     """Delete the indexed tags of these jobs."""
     connection.execute(_REMOVE, (json.dumps(list(ids)),))
-
-
-def find_orphans(connection: Connection, after: int, limit: int) -> tuple[list[str], int]:
-    """Check `limit` rows. Return the ids that have no job, and the next value of `after`, which is 0 at the end."""
-    rows = connection.execute(_ORPHANS, (after, limit)).fetchall()
-    return [job for _, job in rows if job is not None], rows[-1][0] if len(rows) == limit else 0
-
-
-def remove_orphans(connection: Connection, ids: Collection[str]) -> None:
-    """Delete the tags of these ids, unless a job has the id again."""
-    connection.execute(_REMOVE_ORPHANS, (json.dumps(list(ids)),))
 
 
 def count(connection: Connection, tag: TagFilter, most: int) -> int:

@@ -108,9 +108,8 @@ def _schema(snapshot: DoctorSnapshot, store: SqliteDiagnostics) -> Iterator[Find
             name="older-schema",
             severity="warning",
             what=f"{store.path} has schema version {store.schema}; this dibs writes version {store.known_schema}.",
-            why="This version upgrades the file when a producer or worker opens it. Older versions then stop "
-            "working.",
-            mend="stop all workers and producers, then start them with this version",
+            why="The next program of this version migrates it. Older versions then cannot use it.",
+            mend=f"{snapshot.command('migrate')}  # after you have stopped all old workers",
         )
     else:
         yield Finding(
@@ -163,8 +162,8 @@ def _files(store: SqliteDiagnostics) -> Iterator[Finding]:
         yield Finding(
             name="old-copy",
             severity="note",
-            what=f"{copy} is a backup of the database from before a schema upgrade.",
-            why="It is needed only to roll back to the older version of dibs.",
+            what=f"{copy} is a backup of the database from before a migration.",
+            why="It is needed only to go back to the older version of dibs. It still has the arguments of its jobs.",
             mend=shell(user_shell().remove, copy),
         )
 

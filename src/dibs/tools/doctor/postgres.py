@@ -167,29 +167,20 @@ def _schema(snapshot: DoctorSnapshot, server: PostgresDiagnostics) -> Iterator[F
             name="older-schema",
             severity="problem",
             what=f"The {name} has version {server.schema}; this dibs needs version {server.known_schema}.",
-            why="Jobs cannot be enqueued or run.",
-            mend="restore the row of its table dibs_meta from a backup",
+            why="This version cannot use it before a migration, and older versions cannot use it afterwards.",
+            mend=f"{snapshot.command('migrate')}  # after you have stopped all old workers"
+            if server.may_install
+            else by_administrator,
         )
     elif server.missing:
         yield Finding(
             name="older-schema",
             severity="warning" if server.may_install else "problem",
             what=f"The {name} lacks {list_names(server.missing)}.",
-            why="The next producer or worker of this version adds them. Older versions keep working."
+            why="The next producer or worker of this version adds them."
             if server.may_install
             else "Producers and workers of this version cannot start without them.",
             mend=f"{snapshot.worker_command()}  # adds them" if server.may_install else by_administrator,
-        )
-    elif outdated := server.outdated_enqueue:
-        yield Finding(
-            name="older-schema",
-            severity="warning",
-            what=f"The SQL function dibs_enqueue in the {name} is that of an older version.",
-            why="Its jobs can lack their order, fair turn and tags, or get the limit of another queue. Python "
-            "programs are not affected.",
-            mend=f"{snapshot.worker_command()}  # replaces it"
-            if outdated.may_replace
-            else f"{snapshot.command('schema', role=server.role)}  # prints the SQL for {outdated.who}",
         )
 
 

@@ -29,6 +29,7 @@ def import_app(setup: Setup, link: SupervisorLink) -> Dibs:
         if not other.is_intended:
             link.warn("this worker runs only one app. %s %s", other.describe(), other.fix)
     url = url or absolute_url(app)
+    state_of(app).connection.may_migrate = True
     app.use(url, may_create=True)
     with suppress(BadURL):  # an app with a URL of its own does not read the variable
         unnamed = Dibs()

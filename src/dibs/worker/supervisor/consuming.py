@@ -58,7 +58,7 @@ def consume(address: Address, ready: Ready, options: WorkerOptions) -> tuple[Bro
             "that define its tasks at the end of that module, and check that they use this app."
         )
     queues = chosen or _exclude(names, options.excluded_queues, declared)
-    broker = connect(address, namespace=ready.namespace, may_declare=ready.may_declare)
+    broker = connect(address, namespace=ready.namespace, may_declare=ready.may_declare, may_migrate=True)
     if not broker.capabilities.is_shared:
         raise BadURL(
             f"{broker.location} can't be reached from other processes, so a worker would wait forever. "
@@ -110,7 +110,14 @@ def _find_in_families(names: list[str], declared: dict[str, Queue]) -> list[Queu
 def _find_stranded(address: Address, ready: Ready, names: set[str]) -> set[str]:
     """Return the undeclared queues in `names` in which jobs of the app's tasks wait, as after a task has moved."""
     if names:
-        broker = connect(address, namespace=ready.namespace, handover_timeout=5, may_declare=False, may_create=False)
+        broker = connect(
+            address,
+            namespace=ready.namespace,
+            handover_timeout=5,
+            may_declare=False,
+            may_create=False,
+            may_migrate=True,
+        )
         with closing(broker), suppress(BrokerError):  # the name is then refused as unknown
             if any(queue.name in names for queue in broker.queues(names)):  # a typo must not wait for the ledger
                 return {queue for queue, task in broker.ledger.backlog().counts if task in ready.tasks} & names

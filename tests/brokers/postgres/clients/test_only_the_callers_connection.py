@@ -128,17 +128,8 @@ def test_only_an_equal_address_counts_as_the_same_database(installed, driver, mo
         assert is_same_database(caller, others[-1])
 
 
-def test_the_first_schema_serves_until_it_is_upgraded(installed, app):
-    installed.sql("DROP FUNCTION IF EXISTS dibs.dibs_enqueue_2; DROP TABLE dibs.dibs_moved")
-    with psycopg.connect(installed.url) as connection:
-        app.enqueue_in(connection, [app.tasks["plain"].prepare("x")])
-
-        assert len(installed.backends()) == 1
-    assert results(app) == ["x"]
-
-
 def test_a_newer_schema_is_refused_and_the_transaction_continues(installed, app):
-    installed.sql("UPDATE dibs.dibs_meta SET version = 2")
+    installed.sql("UPDATE dibs.dibs_meta SET version = 3, oldest = 3")
     with psycopg.connect(installed.url) as connection:
         with pytest.raises(StoreUnusable, match="Upgrade dibs"):
             app.enqueue_in(connection, [app.tasks["plain"].prepare("x")])

@@ -149,7 +149,7 @@ def test_a_worker_holds_back_while_another_merges_the_backlog(app, begin, monkey
     for _ in range(11):
         enqueue(producer, "unique", {"number": 1})
     producer.commit()
-    merging.execute("SELECT dibs.dibs_find_unmerged_1('default', 0, 10)")
+    merging.execute("SELECT dibs.dibs_find_unmerged('default', 0, 10)")
     consumer = app.broker.consume(["default"], limit=1)
 
     assert consumer.receive(1) == []

@@ -66,7 +66,6 @@ def test_a_dump_without_data_gives_an_empty_broker(postgres_world):
     postgres_world.open().check_storage()
 
     assert postgres_world.open().ledger.job(delivery.message.id).status == "done"
-    assert postgres_world.sql("SELECT version FROM dibs.dibs_meta") == [(1,)]
 
 
 def test_new_jobs_do_not_overtake_restored_ones(postgres_world, monkeypatch):

@@ -9,15 +9,14 @@ from urllib.parse import quote
 import pytest
 import sqlalchemy
 
-from dibs.brokers.postgres import database, enqueueing, installer
+from dibs.brokers.postgres import enqueueing, installer, versions
 from dibs.cli.main import main
-from dibs.errors import AccessRefused, BrokerBusy, StoreGone, StoreUnusable
+from dibs.errors import AccessRefused, StoreGone, StoreUnusable
 from dibs.outcome import Done
-from tests.support.waiting import TIMEOUT, job, receive, until
+from tests.support.waiting import job, receive
 
 ENGINE = Path(installer.__file__).parent
 ODD_NAME = "A \"b'; $$ $x$ \\ %s ? :c {d} dibs_é"
-ADDED_COLUMN = {"dibs_queues.added": ["ALTER TABLE dibs_queues ADD COLUMN added integer"]}
 
 
 def run_one_job(broker):
@@ -42,23 +41,7 @@ def test_processes_that_start_together_install_once(postgres_world):
         list(pool.map(lambda broker: broker.send([job("mail")]), brokers))
 
     assert brokers[0].queues()[0].ready == 4
-    assert postgres_world.sql("SELECT version FROM dibs.dibs_meta") == [(installer.SCHEMA_VERSION,)]
-
-
-@pytest.mark.parametrize(
-    "added", [ADDED_COLUMN, {"dibs_new_1": ["CREATE FUNCTION dibs_new_1() RETURNS int RETURN 1"]}]
-)
-def test_a_missed_schema_step_is_blamed_on_the_upgrade(postgres_world, monkeypatch, capsys, added):
-    with postgres_world.node.role() as user:
-        url, known = postgres_world.url_for(user=user), installer.objects()
-        main(["schema", "--url", url])
-        postgres_world.sql(capsys.readouterr().out)
-        monkeypatch.setattr(installer, "objects", lambda: known | added)
-
-        with pytest.raises(AccessRefused, match=r"^The upgrade .* adds to the schema.*dibs schema") as raised:
-            postgres_world.open(url).send([job("mail")])
-
-    assert "row-level" not in str(raised.value)
+    assert postgres_world.sql("SELECT version FROM dibs.dibs_meta") == [(versions.SCHEMA_VERSION,)]
 
 
 def test_a_role_that_may_create_nothing_works_after_the_administrators_script(postgres_world, capsys):
@@ -98,28 +81,11 @@ def test_the_command_says_that_other_brokers_need_no_sql(tmp_path, capsys):
     assert "--url postgresql://" in capsys.readouterr().err
 
 
-def test_an_upgrade_that_waits_for_a_table_lets_others_work(postgres_world, monkeypatch):
-    old = postgres_world.open()
-    old.send([job("mail")])
-    known = installer.objects()
-    monkeypatch.setattr(installer, "objects", lambda: known | ADDED_COLUMN)
-    monkeypatch.setattr(database, "_GRACE", TIMEOUT)
-    with ThreadPoolExecutor(1) as pool, postgres_world.connect(autocommit=False) as application:
-        application.execute("SELECT FROM dibs.dibs_queues")
-
-        upgrade = pool.submit(postgres_world.open().queues)
-        until(lambda: any("lock timeout" in line for line in postgres_world.node.errors()))
-        old.send([job("other")])
-        with pytest.raises(BrokerBusy, match="lock timeout"):
-            postgres_world.open(f"{postgres_world.url}?connect_timeout=60", handover_timeout=0.1).queues()
-
-    assert [queue.name for queue in upgrade.result()] == ["mail", "other"]
-    assert postgres_world.sql("SELECT DISTINCT added FROM dibs.dibs_queues") == [(None,)]
-
-
 def test_a_newer_schema_is_refused_and_left_alone(postgres_world):
     postgres_world.open().queues()
-    postgres_world.sql("UPDATE dibs.dibs_meta SET version = version + 1; DROP VIEW dibs.dibs_jobs CASCADE")
+    postgres_world.sql(
+        "UPDATE dibs.dibs_meta SET version = version + 1, oldest = oldest + 1; DROP VIEW dibs.dibs_jobs CASCADE"
+    )
 
     with pytest.raises(StoreUnusable, match="Upgrade dibs"):
         postgres_world.open().queues()
@@ -152,21 +118,21 @@ def test_every_object_of_the_schemas_files_is_created_and_found(postgres_world):
     with postgres_world.open()._engine.session() as session:
         assert installer.missing(session.connection, "dibs") == []
 
-    assert sorted(written) == sorted(name for name in installer.objects() if "." not in name)
+    assert sorted(written) == sorted(installer.objects())
 
 
-def test_the_superseded_functions_and_no_others_are_in_their_own_file():
+def test_every_function_is_used_and_has_no_number():
     objects = {name: re.sub(r"--.*", "", ";".join(parts)) for name, parts in installer.objects().items()}
     functions = {name for name, sql in objects.items() if sql.startswith("CREATE FUNCTION")}
     python = "".join(path.read_text() for path in ENGINE.rglob("*.py"))
-    called = set(re.findall(r"(dibs_\w+)\(", python)) | {enqueueing.FUNCTION, installer._ENQUEUE, "dibs_job"}
-    waiting, used = (called & functions) | (objects.keys() - functions), {"dibs_enqueue"}
+    called = set(re.findall(r"(dibs_\w+)\(", python)) | {enqueueing.FUNCTION, "dibs_enqueue", "dibs_job"}
+    waiting, used = (called & functions) | (objects.keys() - functions), set()
 
     while waiting := waiting - used:
         used |= waiting
         waiting = {name for caller in waiting for name in re.findall(r"dibs_\w+", objects[caller])} & functions
 
-    assert set(re.findall(r"CREATE FUNCTION (\w+)", (ENGINE / "schema/older.sql").read_text())) == functions - used
+    assert functions - used == {name for name in objects if name[-1].isdigit()} == {"dibs_installation_1"}
 
 
 def test_only_new_tables_in_the_schema_public_cause_a_warning(postgres_world, monkeypatch):
@@ -175,7 +141,7 @@ def test_only_new_tables_in_the_schema_public_cause_a_warning(postgres_world, mo
     postgres_world.open(url).queues()
     assert len(warnings) == 1
 
-    postgres_world.sql("DROP FUNCTION public.dibs_enqueue_1")
+    postgres_world.sql("DROP FUNCTION public.dibs_enqueue_batch")
     postgres_world.open(url).queues()
 
     assert len(warnings) == 1

@@ -15,7 +15,6 @@ from dibs.cli.main import main
 KNOWN = installer.objects()
 OLDER = dict(takewhile(lambda each: each[0] != "dibs_queues", KNOWN.items()))
 NEWER = KNOWN | {
-    "dibs_calls.added": ["ALTER TABLE dibs_calls ADD COLUMN added bigint GENERATED ALWAYS AS IDENTITY"],
     "dibs_later": ["CREATE VIEW dibs_later AS SELECT * FROM dibs_calls"],
 }
 OWNERS = """
@@ -46,6 +45,7 @@ class Schema:
 
     def __init__(self, world, monkeypatch, capsys, older=OLDER):
         self.world, self.roles, self._capsys = world, {}, capsys
+        monkeypatch.setattr(installer.migration, "after_objects", lambda _: "")  # it needs today's objects
         monkeypatch.setattr(installer, "objects", lambda: older)
         self.run_script("app")
         monkeypatch.setattr(installer, "objects", lambda: NEWER)
@@ -170,22 +170,10 @@ def test_a_right_on_only_some_tables_does_not_spread(schema):
 
 
 @pytest.mark.parametrize("schema", [KNOWN], indirect=True, ids=["today's"])
-def test_tables_that_were_added_without_grants_stay_so_and_do_not_count(schema):
-    schema.sql(f"GRANT {WRITE} TO {{web}}; REVOKE ALL ON dibs.dibs_holds FROM {{web}}")
-    schema.sql("CREATE TABLE dibs.dibs_of_the_application ()")
-
-    schema.run_script("app")
-
-    held = schema.held("web")
-    assert held["dibs_later"] == held["dibs_meta"]
-    assert held["dibs_holds"] == held["dibs_of_the_application"] == ("table", frozenset())
-
-
-@pytest.mark.parametrize("schema", [KNOWN], indirect=True, ids=["today's"])
 @pytest.mark.parametrize("change", ["", "GRANT app TO {other}; REVOKE CREATE ON SCHEMA dibs FROM app"])
 def test_an_installer_that_cannot_hand_its_objects_over_grants_them_to_the_owner(schema, monkeypatch, change):
     monkeypatch.setattr(installer, "objects", lambda: KNOWN | {"dibs_later": ["CREATE TABLE dibs_later ()"]})
-    schema.sql(f"GRANT ALL ON SCHEMA dibs TO {{other}}; {change}")
+    schema.sql(f"GRANT ALL ON SCHEMA dibs TO {{other}}; GRANT {READ} TO {{other}}; {change}")
 
     schema.run_script("{other}")
 

@@ -135,7 +135,7 @@ def test_reads_stay_cheap_after_a_vacuum_of_empty_tables(postgres_world, broker)
 
 def test_counting_reads_no_history_and_each_waiting_job_once(postgres_world, broker):
     fill_with(postgres_world, 5000)
-    postgres_world.sql("INSERT INTO dibs.dibs_queues (name) SELECT 'q' || n FROM generate_series(1, 20) n")
+    postgres_world.sql("INSERT INTO dibs.dibs_queues SELECT 'q' || n, 0 FROM generate_series(1, 20) n")
     analyze(postgres_world)
     rows = """
         SELECT relname, seq_tup_read + (SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE relid = t.relid)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import closing, suppress
 
-from dibs.brokers.postgres import installer, rights
+from dibs.brokers.postgres import installer, rights, versions
 from dibs.brokers.postgres.admin import restore_checks, storage_check
 from dibs.brokers.postgres.database import OLDEST_SERVER, Database
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
@@ -109,14 +109,14 @@ def _collect(
     denials = json.loads(connection.execute(rights.LACKING, (schema,)).fetchone()[0] or "[]")
     missing = [name for name in installer.missing(connection, schema) if name]
     has_tables = "dibs_meta" not in missing
-    lacks_functions = has_tables and "dibs_installation_1" in missing
+    lacks_functions = installer.lacks_functions(missing)
     writes = {f"{verb} on {table}" for verb in ("INSERT", "UPDATE", "DELETE") for table in installer.tables()}
     is_readable = has_tables and all(denial.startswith(("INSERT", "UPDATE", "DELETE")) for denial in denials)
     is_reader = is_readable and writes.issubset(denials)
-    version = installer.read_meta(connection)[0] if is_readable and not lacks_functions else None
+    stored = versions.read(connection) if is_readable and not lacks_functions else None
     row_security = [name for (name,) in connection.execute(_ROW_SECURITY, (schema,))]
     defects = []
-    if is_readable and not row_security and version in {None, installer.SCHEMA_VERSION}:
+    if is_readable and not row_security and (stored is None or stored.admits(versions.SCHEMA_VERSION)):
         with suppress(AccessRefused, BrokerBusy):  # a hidden catalog or a locked table must not stop the other checks
             defects = restore_checks.find_defects(connection, schema) or restore_checks.find_incomplete_jobs(
                 connection, schema, missing
@@ -126,12 +126,11 @@ def _collect(
         oldest_version=OLDEST_SERVER,
         role=role,
         schema_name=schema,
-        schema=version,
-        known_schema=installer.SCHEMA_VERSION,
+        schema=None if stored is None else stored.as_seen_by(versions.SCHEMA_VERSION),
+        known_schema=versions.SCHEMA_VERSION,
         has_tables=has_tables,
         missing=missing,
         may_install=may_install,
-        outdated_enqueue=installer.ask_outdated(connection, schema)() if has_tables else None,
         denials=denials,
         is_reader=is_reader,
         lacks_functions=lacks_functions,

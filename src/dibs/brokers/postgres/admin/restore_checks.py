@@ -35,7 +35,7 @@ FROM pg_class c LEFT JOIN LATERAL (
 WHERE relname = ANY (CAST(? AS name[])) AND relnamespace = to_regnamespace(quote_ident(?))::oid ORDER BY relname
 """
 _BODY = """
-SELECT prosrc FROM pg_proc WHERE proname = 'dibs_insert_1' AND pronamespace = to_regnamespace(quote_ident(?))::oid
+SELECT prosrc FROM pg_proc WHERE proname = 'dibs_insert' AND pronamespace = to_regnamespace(quote_ident(?))::oid
 """
 # Served by the primary key. The snapshot is older than the sequence's value, so a concurrent insert does not count.
 _IS_BEHIND = """

@@ -36,11 +36,6 @@ _WRITE_FILE = """
 SELECT count(*) FROM generate_series(1, 3000)
 WHERE pg_size_bytes(current_setting('temp_file_limit')) NOT BETWEEN 0 AND 1000000
 """
-# It writes a row and waits for the disk, and for a synchronous standby.
-_WRITE_ROW = """
-INSERT INTO dibs_meta SELECT coalesce(max(version), 1) FROM dibs_meta
-ON CONFLICT (version) DO UPDATE SET version = excluded.version
-"""
 
 
 def run(session: PostgresSession, database: Database) -> None:
@@ -56,9 +51,8 @@ def run(session: PostgresSession, database: Database) -> None:
     if not may_enqueue and not is_read_only_for_all(connection):
         raise AccessRefused(f"The role of {database.location} may not enqueue.")
     try:
-        with session.write():
+        with session.write():  # its commit waits for the disk, and for a synchronous standby
             try_jobs(session, [b""])
-            connection.execute(_WRITE_ROW)
     except AccessRefused as error:
         raise StoreUnusable(str(error)) from error
     except Refused as error:

@@ -14,7 +14,7 @@ import psycopg
 from psycopg.pq import TransactionStatus
 
 from dibs.brokers.contract import Reading
-from dibs.brokers.postgres import installer
+from dibs.brokers.postgres import installer, versions
 from dibs.brokers.postgres.caller.address import leads_to
 from dibs.brokers.postgres.caller.borrowed_connection import BorrowedConnection
 from dibs.brokers.postgres.caller.connection import CallerConnection, adopt
@@ -97,8 +97,8 @@ class CallerSessions:
         key = *caller.key, caller.driver.pgconn.parameter_status(b"session_authorization")
         with suppress(AccessRefused):
             if key not in self._logins and not installer.missing(connection, database.schema):
-                version, installation = installer.read_meta(connection)
-                if version == installer.SCHEMA_VERSION and leads_to(caller, database, installation):
+                stored, installation = versions.read_with_installation(connection)
+                if stored.admits(versions.SCHEMA_VERSION) and leads_to(caller, database, installation):
                     database.read_clock(connection)
                     self._logins.add(key)
         return key in self._logins

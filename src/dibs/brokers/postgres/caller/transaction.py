@@ -13,23 +13,22 @@ import json
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from typing import NamedTuple
 
-from dibs.brokers.postgres import enqueueing, installer, rights
+from dibs.brokers.postgres import enqueueing, rights
 from dibs.brokers.postgres.caller.address import leads_to
 from dibs.brokers.postgres.caller.connection import CallerConnection, adopt
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.editing import swap
+from dibs.brokers.postgres.versions import ADMITTED, SCHEMA_VERSION, STORED
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.rows import NewJobs
 from dibs.errors import AccessRefused, JobExists, StoreGone, UsageError
 from dibs.text.commands import command
 
-_INSTALLATION = "SELECT dibs_installation_1()"
-#: The function to call, or NULL. The first one serves until a worker has upgraded the schema.
+_INSTALLATION = f"SELECT dibs_installation() WHERE {ADMITTED}"
 # It reads the catalogs as tables. The session would cache a failed lookup by name, and miss a schema created next.
-_FUNCTION = f"""
-SELECT max(proname::text) FROM pg_proc WHERE proname IN ('dibs_enqueue_1', '{enqueueing.FUNCTION}')
+_HAS_FUNCTION = f"""
+SELECT max(proname::text) FROM pg_proc WHERE proname = '{enqueueing.FUNCTION}'
 AND current_setting('server_encoding') = 'UTF8'
 AND pronamespace = (SELECT oid FROM pg_namespace WHERE nspname::text = $1)
 """  # noqa: S608 -- of constants
@@ -38,19 +37,11 @@ _LACKING = swap(rights.LACKING, "?", "$1")
 _ROLE = "SELECT current_user::text || $1"
 #: Puts the server's time before a text.
 _TIMED = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint::text || ' ' || coalesce(({}), '')"
-#: The schema's id, or nothing if it has another version.
+#: The schema's id, or nothing if this version may not use it.
 _IDENTITY = f"""
-SELECT dibs_installation_1() FROM dibs_meta HAVING coalesce(max(version), 1) = {installer.SCHEMA_VERSION} AND $1 = ''
+SELECT dibs_installation() FROM ({STORED}) AS stored WHERE {SCHEMA_VERSION} BETWEEN oldest AND version AND $1 = ''
 """  # noqa: S608 -- of constants
-_ENQUEUE = "SELECT {}($1) WHERE current_setting('transaction_read_only') = 'off'"
-
-
-class _Target(NamedTuple):
-    """The schema that a login leads to."""
-
-    installation: str
-    #: Stores jobs there.
-    statement: str
+_ENQUEUE = f"SELECT {enqueueing.FUNCTION}($1) WHERE {ADMITTED} AND current_setting('transaction_read_only') = 'off'"
 
 
 class CallerTransactions:
@@ -65,8 +56,9 @@ class CallerTransactions:
         self._database = database
         self._session = session
         self._identity = _TIMED.format(database.qualify(_IDENTITY))
-        #: The logins that have passed the check.
-        self._logins: dict[tuple[object, ...], _Target] = {}
+        self._enqueue = _TIMED.format(database.qualify(_ENQUEUE))
+        #: The logins that have passed the check, each with the id of its schema.
+        self._logins: dict[tuple[object, ...], str] = {}
 
     def store(self, connection: object, jobs: NewJobs) -> None:
         caller = adopt(connection)
@@ -80,26 +72,26 @@ class CallerTransactions:
             )
         key = caller.key
         try:
-            if target := self._logins.get(key):
+            if installation := self._logins.get(key):
                 with suppress(UsageError):  # the schema may have been created again, as between tests
-                    self._store(caller, jobs, target)
+                    self._store(caller, jobs, installation)
                     return
-            target = self._logins[key] = self._check(caller)
-            self._store(caller, jobs, target)
+            installation = self._logins[key] = self._check(caller)
+            self._store(caller, jobs, installation)
         except JobExists:
             raise
         except Exception:
             self._logins.pop(key, None)
             raise
 
-    def _store(self, caller: CallerConnection, jobs: NewJobs, target: _Target) -> None:
-        database, (installation, statement) = self._database, target
+    def _store(self, caller: CallerConnection, jobs: NewJobs, installation: str) -> None:
+        database = self._database
         if database.clock.is_stale:  # the known difference of the clocks would give the jobs wrong times
             self._fetch_timed(caller, self._identity, "")
         text = enqueueing.encode(
             jobs, skew=database.clock.skew, installation=installation, notify=database.may_notify
         )
-        if not (answer := self._fetch_timed(caller, statement, text)):
+        if not (answer := self._fetch_timed(caller, self._enqueue, text)):
             raise UsageError("The connection's transaction is read-only, or on a standby. Nothing was stored.")
         enqueueing.check(answer, jobs, database.location)
 
@@ -111,12 +103,11 @@ class CallerTransactions:
         self._database.clock.observe(int(now), asked=asked, answered=time.time())
         return value
 
-    def _check(self, caller: CallerConnection) -> _Target:
-        """Raise unless the connection leads to the broker's schema, and may store jobs in it."""
+    def _check(self, caller: CallerConnection) -> str:
+        """Return the id of the broker's schema. Raise unless the connection leads to it, and may store jobs there."""
         database = self._database
-        if (function := caller.fetch(_FUNCTION, database.schema)) is None:
+        if caller.fetch(_HAS_FUNCTION, database.schema) is None:
             self._identify()
-            function = enqueueing.FUNCTION
         if (answer := caller.fetch(_LACKING, database.schema)) is None:
             raise self._elsewhere(caller)
         if lacking := json.loads(answer):
@@ -130,7 +121,7 @@ class CallerTransactions:
         is_known = found and leads_to(caller, database, found)
         if not is_known and found != self._identify():
             raise self._elsewhere(caller)
-        return _Target(found, _TIMED.format(database.qualify(_ENQUEUE.format(function))))
+        return found
 
     def _identify(self) -> str:
         """Return the schema's id from dibs' own connection, which creates the schema and checks its version."""

@@ -20,6 +20,7 @@ from dibs.brokers.postgres import errors, wakeups
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.libpq.connection import PostgresConnection, PostgresCursor
 from dibs.brokers.postgres.session import PostgresSession
+from dibs.brokers.postgres.versions import ADMITTED
 from dibs.brokers.sql import workers
 from dibs.brokers.sql.transitions import transaction
 from dibs.ledger.snapshot import WorkerInfo
@@ -37,11 +38,11 @@ CHECK_EVERY = 0.2
 _NOTICE = 0.05
 
 # The functions are served by the primary keys.
-_ATTACH = "SELECT dibs_attach_1(?, ?, ?, ?)"
-# A negative slot tells dibs_lock_offered_1 that this worker can wait for a key.
+_ATTACH = "SELECT dibs_attach(?, ?, ?, ?)"
+# A negative slot tells dibs_lock_offered that this worker can wait for a key.
 _SET_GRACE = "UPDATE dibs_workers SET lock = ?, slot = -1 WHERE id = ? AND boot = ?"
 _RELOCK = "SELECT pg_try_advisory_lock(CAST(? AS bigint))"
-HEARTBEAT = "SELECT has_peers, has_cancels FROM dibs_beat_1(?, ?, ?)"
+HEARTBEAT = f"SELECT has_peers, has_cancels FROM dibs_beat(?, ?, ?) WHERE {ADMITTED}"  # noqa: S608 -- of constants
 _OWN_ROW = "SELECT 1 FROM dibs_workers WHERE id = ? AND boot = ? FOR UPDATE"
 FORGET = "DELETE FROM dibs_sessions WHERE worker = ?"
 

@@ -19,7 +19,7 @@ _LINGERS = 1.0
 
 # A snapshot does not list its own transaction, so it is of no use if that has written.
 WATCH = """
-SELECT dibs_stirred_1(?, ?, ?) AS stirred,
+SELECT dibs_stirred(?, ?, ?) AS stirred,
        CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN CAST(pg_current_snapshot() AS text) END AS seen
 """
 

@@ -38,14 +38,14 @@ _PARTLY_RECOVERED = (
 )
 
 # The function is served by the primary keys.
-SUSPECTS = "SELECT suspect, last_beat, grace FROM dibs_suspects_2(?, ?, ?, ?)"
+SUSPECTS = "SELECT suspect, last_beat, grace FROM dibs_suspects(?, ?, ?, ?)"
 _SEIZE = f"SELECT {COLUMNS} FROM dibs_workers WHERE id = ? FOR UPDATE SKIP LOCKED"  # noqa: S608 -- of constants
 # A server that cannot send a frozen worker its jobs keeps that worker's row locked for ever. But one transaction on a
 # large flow can outlast a lease. It may go on unless it is stuck in that way, or no worker could ever complete it.
 _DISCONNECT = f"""
 SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = current_user AND pid = ANY (ARRAY(
     SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND mode = 'ExclusiveLock'
-        AND CAST(classid AS bigint) << 32 | CAST(objid AS bigint) = (SELECT lock FROM dibs_session_1(?))))
+        AND CAST(classid AS bigint) << 32 | CAST(objid AS bigint) = (SELECT lock FROM dibs_session(?))))
 AND (state = 'active' AND wait_event_type = 'Client' AND query_start < clock_timestamp() - make_interval(secs => ?)
      OR pid <> ALL (ARRAY(
         SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 AND objid = {ALL_FLOWS} AND granted
@@ -61,7 +61,7 @@ WHERE usename = current_user AND backend_xid = (SELECT xmax FROM dibs_workers WH
 _HELD = f"""
 SELECT seq, receipt, (SELECT strpos(headers, '"{ON_LOST}":') > 0 FROM dibs_calls WHERE seq = job.seq)
     AND clock_timestamp() < (
-        SELECT greatest(beat, pg_postmaster_start_time()) + make_interval(secs => ?) FROM dibs_session_1(?))
+        SELECT greatest(beat, pg_postmaster_start_time()) + make_interval(secs => ?) FROM dibs_session(?))
 FROM dibs_states AS job WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?
 """  # noqa: S608 -- of constants
 # Without `boot`, only the lease judges a worker. A live one must reconnect, and so learns which jobs it has lost.

@@ -7,7 +7,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 
 from dibs.brokers.postgres import session, timeouts, wakeups
 from dibs.brokers.postgres.consumer import lease, quiet_queues, recovery, restoring
@@ -34,7 +34,7 @@ _SURVEY_EVERY, _SURVEYED = 0.2, 16
 
 # Served by dibs_running: one worker's receipts are a range.
 _HELD = f"SELECT seq, receipt FROM dibs_states WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"
-PULSE = "SELECT dibs_pulse_1(?, ?, ?, ?, ?, ?, ?, ?, ?) AS pulse"
+PULSE = "SELECT dibs_pulse(?, ?, ?, ?, ?, ?, ?, ?, ?) AS pulse"
 #: These are prepared. Their plan may date from empty tables, so a test checks that it suits full ones too.
 _FREQUENT = (
     *(*job_table.FREQUENT, *gate_table.FREQUENT, *gate_snapshot.FREQUENT),
@@ -76,6 +76,10 @@ class PostgresWorkerSession(PostgresSession, WorkerSession):
         self.may_notify = database.may_notify
         #: The monotonic time of the first unheeded news of another worker. `doze.py` resets it.
         self.peer_news = math.inf
+
+    def write(self, *, size: int = 0, is_enqueue: bool = False) -> AbstractContextManager[None]:  # type: ignore[override]  # noqa: ARG002
+        """Run a transaction without `ADMIT`. No migration shuts out a live worker, and each heartbeat checks."""
+        return self._connection.transaction()
 
     def fileno(self) -> int:
         """Return the socket."""

@@ -14,7 +14,7 @@ import json
 import operator
 import re
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -92,6 +92,11 @@ def quote(name: str) -> str:
 def literal(text: str) -> str:
     """Return a text as an SQL string, whatever `standard_conforming_strings` is."""
     return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def literal_array(names: Iterable[str]) -> str:
+    """Return names that need no quotes as an SQL array."""
+    return f"'{{{', '.join(names)}}}'::text[]"
 
 
 def dollar_quote(text: str) -> str:

@@ -1,8 +1,8 @@
--- The claim and the settle of many jobs. They store the same rows as dibs_claim_3 and dibs_settle_1, which cost less
+-- The claim and the settle of many jobs. They store the same rows as dibs_claim and dibs_settle, which cost less
 -- for a few jobs. transitions.sql explains the SET clauses.
 
 -- Jobs that differ only in the columns that are arrays here. The last three arrays are NULL if no job has a value.
-CREATE TYPE dibs_claimed_2 AS (
+CREATE TYPE dibs_claimed_many AS (
     priority integer, attempt bigint, crashes bigint, suspect smallint, unknown_since bigint, keep bigint,
     private smallint, content_type text, properties text, error text, returns integer,
     seqs bigint[], ids text[], tasks text[], enqueued bigint[], bodies bytea[], dues bigint[], expires bigint[],
@@ -12,7 +12,7 @@ CREATE TYPE dibs_claimed_2 AS (
 
 -- Returns these calls with their bodies and sizes. `low` and `high` are the least and the greatest seq. Unless those are
 -- far apart, reading the range costs less than a lookup for each. Without a SET clause, the planner inlines this.
-CREATE FUNCTION dibs_calls_of_1(seqs bigint[], low bigint, high bigint) RETURNS TABLE (
+CREATE FUNCTION dibs_calls_of(seqs bigint[], low bigint, high bigint) RETURNS TABLE (
     seq bigint, enqueued bigint, expires bigint, unknown_since bigint, attempt bigint, crashes bigint, suspect smallint,
     private smallint, id text, task text, content_type text, headers text, properties text, error text, body bytea,
     size integer
@@ -31,16 +31,16 @@ CREATE FUNCTION dibs_calls_of_1(seqs bigint[], low bigint, high bigint) RETURNS 
     ) AS call
 $$;
 
--- Does as dibs_claim_3. Beyond the first `free_jobs`, it takes a job only if those before it have at most
+-- Does as dibs_claim. Beyond the first `free_jobs`, it takes a job only if those before it have at most
 -- `most_bytes`. The last row has no jobs, but the bytes of all, the new bookmark, and 1 if any task is paused.
-CREATE FUNCTION dibs_claim_2(
+CREATE FUNCTION dibs_claim_many(
     of_queue text, wanted integer, new_receipt bigint, now_ms bigint, bookmark text, free_jobs integer, most_bytes bigint
-) RETURNS SETOF dibs_claimed_2 LANGUAGE plpgsql
+) RETURNS SETOF dibs_claimed_many LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
 DECLARE
-    mark dibs_bookmark_1 := dibs_look_1(of_queue, bookmark::dibs_bookmark_1);
-    head dibs_head_1;
+    mark dibs_bookmark := dibs_look(of_queue, bookmark::dibs_bookmark);
+    head dibs_head;
     got integer := 0;
     got_bytes bigint := 0;
     places tid[];
@@ -49,12 +49,12 @@ DECLARE
     high bigint;
     fitting integer;
     more_bytes bigint;
-    last dibs_claimed_2;
+    last dibs_claimed_many;
 BEGIN
     <<taking>>
     BEGIN
         EXIT taking WHEN mark.due > now_ms AND cardinality(mark.heads) = 0;
-        EXIT taking WHEN EXISTS (SELECT FROM dibs_queues WHERE name = of_queue AND paused = 1);
+        EXIT taking WHEN EXISTS (SELECT FROM dibs_queues WHERE name = of_queue AND is_paused = 1);
         PERFORM FROM dibs_workers WHERE id = new_receipt >> 40 FOR KEY SHARE;  -- a recovery locks it FOR UPDATE
         IF NOT FOUND THEN
             RAISE no_data_found USING MESSAGE = 'this worker was taken for dead';
@@ -67,7 +67,7 @@ BEGIN
                 SELECT ctid FROM dibs_states
                 WHERE state = 1 AND queue = of_queue AND due BETWEEN mark.due AND least(now_ms, 32503679999999)
                 ORDER BY due LIMIT greatest(wanted, 1000) FOR UPDATE SKIP LOCKED));
-            mark := dibs_look_1(of_queue, mark);
+            mark := dibs_look(of_queue, mark);
         END IF;
         FOREACH head IN ARRAY mark.heads LOOP
             SELECT array_agg(ctid), array_agg(seq), min(seq), max(seq), count(*) INTO places, chosen, low, high, fitting
@@ -76,11 +76,11 @@ BEGIN
                 WHERE state = 0 AND queue = of_queue AND lane = head.lane AND (xid, seq) >= (head.xid, head.seq)
                 ORDER BY xid, seq LIMIT wanted - got FOR UPDATE SKIP LOCKED) AS locked;
             CONTINUE WHEN fitting = 0;
-            SELECT coalesce(sum(size), 0) INTO more_bytes FROM dibs_calls_of_1(chosen, low, high);
+            SELECT coalesce(sum(size), 0) INTO more_bytes FROM dibs_calls_of(chosen, low, high);
             IF got_bytes + more_bytes > most_bytes THEN
                 SELECT max(number), sum(size) INTO fitting, more_bytes FROM (
                     SELECT number, size, sum(size) OVER (ORDER BY number) - size AS bytes_before
-                    FROM dibs_calls_of_1(chosen, low, high), array_position(chosen, seq) AS number) AS running
+                    FROM dibs_calls_of(chosen, low, high), array_position(chosen, seq) AS number) AS running
                 WHERE got + number <= free_jobs OR got_bytes + bytes_before <= most_bytes;
             END IF;
             RETURN QUERY
@@ -101,7 +101,7 @@ BEGIN
                        array_agg((SELECT due FROM dibs_states WHERE seq = call.seq)) FILTER (WHERE has_dues) AS dues,
                        CASE WHEN count(expires) > 0 THEN array_agg(expires) END AS expiries,
                        CASE WHEN count(headers) > 0 THEN array_agg(headers) END AS own_headers
-                FROM dibs_calls_of_1(members, first, final) AS call
+                FROM dibs_calls_of(members, first, final) AS call
                 -- A large job is a group by itself, because a row holds at most 1 GB.
                 GROUP BY attempt, crashes, suspect, unknown_since, private, content_type, properties, error,
                          CASE WHEN size > 65536 THEN seq END
@@ -117,9 +117,9 @@ BEGIN
     RETURN NEXT last;
 END $$;
 
--- Does as dibs_settle_1, which looks each job up. This reads the running jobs of the same claims, and joins them by a
+-- Does as dibs_settle, which looks each job up. This reads the running jobs of the same claims, and joins them by a
 -- hash. Whichever side is hashed, the work is linear.
-CREATE FUNCTION dibs_settle_2(
+CREATE FUNCTION dibs_settle_many(
     seqs bigint[], receipts bigint[], states smallint[], starts bigint[], ends bigint[], notes text[], results bytea[],
     worker_name text, this_minute bigint, queues text[], sums bigint[]
 ) RETURNS boolean LANGUAGE plpgsql

@@ -1,7 +1,7 @@
 -- Claims of parked jobs among many workers. sql/gate/crowding.py has the rules, and gate.sql the tables.
 
 -- The fields of `Woken` at `moment`. NULL if many timers have run out, because the claim then chooses how many to read.
-CREATE FUNCTION dibs_few_woken_1(q text, start bigint, moment bigint, of_key integer) RETURNS json
+CREATE FUNCTION dibs_few_woken(q text, start bigint, moment bigint, of_key integer) RETURNS json
 LANGUAGE plpgsql STABLE STRICT
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -12,11 +12,11 @@ BEGIN
         RETURN NULL;
     END IF;
     RETURN json_build_array(
-        dibs_woken_lines_1(q, start, moment, 32503680000000, 32, of_key), moment, dibs_next_wake_1(q, moment));
+        dibs_woken_lines(q, start, moment, 32503680000000, 32, of_key), moment, dibs_next_wake(q, moment));
 END $$;
 
 -- The fields of `GateSnapshot`, all from one snapshot. `marks` has the bookmark of each queue.
-CREATE FUNCTION dibs_look_at_gate_2(marks jsonb, seen text, known bigint[], of_due integer, of_key integer, moment bigint)
+CREATE FUNCTION dibs_look_at_gate(marks jsonb, seen text, known bigint[], of_due integer, of_key integer, moment bigint)
 RETURNS text LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -25,18 +25,18 @@ BEGIN
         SELECT json_build_array(
             CASE WHEN pg_current_xact_id_if_assigned() IS NULL THEN pg_current_snapshot()::text END,
             coalesce(json_object_agg(key, look), '{}'),
-            coalesce(json_object_agg(key, dibs_few_woken_1(key, (look -> 4 ->> 0)::bigint, moment, of_key)), '{}'),
+            coalesce(json_object_agg(key, dibs_few_woken(key, (look -> 4 ->> 0)::bigint, moment, of_key)), '{}'),
             ARRAY(SELECT seq FROM dibs_states
                   WHERE seq = ANY (known) AND state + 0 = 2 AND receipt + 0 >= 1::bigint << 40 AND keys IS NOT NULL),
-            dibs_holders_1(seen, '{}'))
-        FROM jsonb_each(marks), dibs_look_at_queue_1(key, value, of_due, of_key) AS look);
+            dibs_read_holders(seen, '{}'))
+        FROM jsonb_each(marks), dibs_look_at_queue(key, value, of_due, of_key) AS look);
 END $$;
 
--- Takes the locks of dibs_await_keys_1 for the first `wanted` of these jobs that are still parked, and whose keys no other
+-- Takes the locks of dibs_await_keys for the first `wanted` of these jobs that are still parked, and whose keys no other
 -- claim has. `jobs` has [seq, [key, …]] for each. The caller then decides which of them start.
 --
 -- If it gets none, it waits for the first `busy` key, for `patience` ms. With `insists`, it passes over no job before that.
-CREATE FUNCTION dibs_lock_offered_1(
+CREATE FUNCTION dibs_lock_offered(
     jobs jsonb, wanted integer, patience integer, insists boolean, OUT locked bigint[], OUT busy text[])
 LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
@@ -51,7 +51,7 @@ BEGIN
         BEGIN
             IF attempt = 2 THEN
                 PERFORM set_config('lock_timeout', patience::text, true);
-                PERFORM dibs_await_keys_1(busy[1:1]);
+                PERFORM dibs_await_keys(busy[1:1]);
             END IF;
             busy := '{}';
             <<offered>>

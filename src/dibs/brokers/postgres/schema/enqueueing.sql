@@ -1,8 +1,8 @@
--- The usual enqueues on dibs' own connection, at READ COMMITTED. They store and answer as dibs_enqueue_2 does, but take
+-- The usual enqueues on dibs' own connection, at READ COMMITTED. They store and answer as dibs_enqueue_batch does, but take
 -- typed parameters: JSON would cost the server more than the insertion. fast_path.py calls them.
 
 -- It waits for locks for `lock_timeout`, and leaves `commit_timeout` in force. An assignment is cheaper than PERFORM.
-CREATE FUNCTION dibs_enqueue_one_1(
+CREATE FUNCTION dibs_enqueue_one(
     job_id text, enqueued bigint, body bytea, body_apart bytea, headers text,
     queue text, priority integer, keep bigint, task text, content_type text,
     state integer, due bigint, expires bigint, private integer, properties text,
@@ -21,17 +21,17 @@ BEGIN
         RETURN jsonb_build_object('taken', ARRAY[job_id]);
     END IF;
     INSERT INTO dibs_states (seq, queue, priority, lane, keep, state, due)
-    VALUES (made, queue, priority, dibs_lane_1(priority), keep, state, due);
+    VALUES (made, queue, priority, dibs_lane(priority), keep, state, due);
     IF body_apart IS NOT NULL THEN
         INSERT INTO dibs_bodies (job, body) VALUES (job_id, body_apart);
     END IF;
     IF is_new_queue OR tags IS NOT NULL THEN
-        ignored := dibs_add_queue_and_tags_1(queue, is_new_queue, tags);
+        ignored := dibs_add_queue_and_tags(queue, is_new_queue, tags);
     END IF;
     IF wakes AND is_first THEN  -- one lock needs no counting
-        ignored := dibs_wake_1(queue);
+        ignored := dibs_wake_uncounted(queue);
     ELSIF wakes THEN
-        ignored := dibs_wake_2(queue);
+        ignored := dibs_wake(queue);
     END IF;
     ignored := set_config('lock_timeout', commit_timeout, true);
     RETURN '{}';
@@ -39,14 +39,14 @@ END $$;
 
 -- Stores jobs that differ only in id, time, body and headers. Their bodies are joined. For many jobs, a subtransaction
 -- is cheaper than ON CONFLICT, which searches the index twice and logs each row twice.
-CREATE FUNCTION dibs_enqueue_alike_1(
+CREATE FUNCTION dibs_enqueue_alike(
     ids text[], times bigint[], bodies bytea, starts integer[], sizes integer[], headers text[],
     queue text, priority integer, keep bigint, task text, content_type text,
     state integer, due bigint, expires bigint, private integer, properties text,
     tags jsonb, is_new_queue boolean, wakes boolean
 ) RETURNS text LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
-    lane smallint := dibs_lane_1(priority);
+    lane smallint := dibs_lane(priority);
     violated text;
 BEGIN
     WITH made AS (
@@ -56,8 +56,8 @@ BEGIN
         RETURNING seq)
     INSERT INTO dibs_states (seq, queue, priority, lane, keep, state, due)
     SELECT seq, queue, priority, lane, keep, state, due FROM made;
-    PERFORM dibs_add_queue_and_tags_1(queue, is_new_queue, tags);
-    PERFORM dibs_wake_2(queue) WHERE wakes;
+    PERFORM dibs_add_queue_and_tags(queue, is_new_queue, tags);
+    PERFORM dibs_wake(queue) WHERE wakes;
     RETURN '{}';
 EXCEPTION WHEN unique_violation THEN
     GET STACKED DIAGNOSTICS violated = CONSTRAINT_NAME;
@@ -67,10 +67,10 @@ EXCEPTION WHEN unique_violation THEN
     RETURN jsonb_build_object('taken', ARRAY(SELECT id FROM dibs_calls WHERE id = ANY (ids)));
 END $$;
 
-CREATE FUNCTION dibs_add_queue_and_tags_1(queue text, is_new_queue boolean, tags jsonb) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_add_queue_and_tags(queue text, is_new_queue boolean, tags jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     IF is_new_queue THEN
-        INSERT INTO dibs_queues (name) VALUES (queue) ON CONFLICT DO NOTHING;
+        INSERT INTO dibs_queues (name, is_paused) VALUES (queue, 0) ON CONFLICT DO NOTHING;
     END IF;
     IF tags IS NOT NULL THEN
         INSERT INTO dibs_tags (job, name, text)
@@ -79,7 +79,7 @@ BEGIN
 END $$;
 
 -- Compresses this transaction's large values with this method, unless a column has its own.
-CREATE FUNCTION dibs_prefer_compression_1(method text) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_prefer_compression(method text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM set_config('default_toast_compression', method, true);
 EXCEPTION WHEN invalid_parameter_value THEN

@@ -65,7 +65,7 @@ CREATE TABLE dibs_cancel_backlog (
 
 -- Stores the steps of new flows, and returns the places of their rows. If some ids have a step, it returns those and
 -- stores none. new_flows.py has the format. No input of a new step has ended.
-CREATE FUNCTION dibs_add_steps_1(steps jsonb, OUT places tid[], OUT taken text[]) LANGUAGE plpgsql
+CREATE FUNCTION dibs_add_steps(steps jsonb, OUT places tid[], OUT taken text[]) LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     ids text[];
@@ -92,11 +92,11 @@ BEGIN
 END $$;
 
 -- The same at a stricter level than READ COMMITTED, where a step that is newer than the snapshot causes an error.
-CREATE FUNCTION dibs_add_steps_in_snapshot_1(steps jsonb, OUT places tid[], OUT taken text[]) LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_add_steps_in_snapshot(steps jsonb, OUT places tid[], OUT taken text[]) LANGUAGE plpgsql AS $$
 DECLARE
     id text;
 BEGIN
-    SELECT * INTO places, taken FROM dibs_add_steps_1(steps);
+    SELECT * INTO places, taken FROM dibs_add_steps(steps);
 EXCEPTION WHEN serialization_failure THEN
     FOR id IN SELECT jsonb_array_elements_text(one->8) FROM jsonb_array_elements(steps) AS one LOOP
         BEGIN
@@ -115,8 +115,8 @@ EXCEPTION WHEN serialization_failure THEN
     END IF;
 END $$;
 
--- Does as dibs_insert_1 for jobs among which are new flows. No other transaction can know these, so it locks none.
-CREATE FUNCTION dibs_insert_flows_1(batch jsonb) RETURNS text[] LANGUAGE plpgsql
+-- Does as dibs_insert for jobs among which are new flows. No other transaction can know these, so it locks none.
+CREATE FUNCTION dibs_insert_flows(batch jsonb) RETURNS text[] LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     new jsonb := batch->'flows';
@@ -124,11 +124,11 @@ DECLARE
     taken text[];
 BEGIN
     IF current_setting('transaction_isolation') = 'read committed' THEN
-        SELECT * INTO places, taken FROM dibs_add_steps_1(new->'steps');
-        taken := coalesce(taken, dibs_insert_1(batch));
+        SELECT * INTO places, taken FROM dibs_add_steps(new->'steps');
+        taken := coalesce(taken, dibs_insert(batch));
     ELSE
-        SELECT * INTO places, taken FROM dibs_add_steps_in_snapshot_1(new->'steps');
-        taken := coalesce(taken, dibs_insert_in_snapshot_1(batch));
+        SELECT * INTO places, taken FROM dibs_add_steps_in_snapshot(new->'steps');
+        taken := coalesce(taken, dibs_insert_in_snapshot(batch));
     END IF;
     IF taken IS NOT NULL THEN
         DELETE FROM dibs_steps WHERE ctid = ANY (places);
@@ -152,7 +152,7 @@ END $$;
 
 -- Deletes those of these jobs that are delayed until one of `dues`, and returns their rows. It is a function because
 -- planning the statement takes longer than running it. The plus sign rules out the indexes of the states.
-CREATE FUNCTION dibs_take_pending_1(ids text[], dues bigint[]) RETURNS TABLE (
+CREATE FUNCTION dibs_take_pending(ids text[], dues bigint[]) RETURNS TABLE (
     id text, priority integer, due bigint, expires bigint, attempt bigint, crashes bigint, suspect smallint,
     enqueued bigint, unknown_since bigint, keep bigint, private smallint, task text, content_type text, headers text,
     properties text, error text, body bytea, queue text, state smallint, started bigint, ended bigint, worker text,

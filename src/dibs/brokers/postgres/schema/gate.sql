@@ -39,30 +39,30 @@ CREATE TABLE dibs_merges (call text COLLATE "C" PRIMARY KEY, job text COLLATE "C
 CREATE INDEX dibs_merges_into ON dibs_merges (job);
 
 CREATE TABLE dibs_limits (
-    namespace text COLLATE "C" NOT NULL,
-    worker    bigint NOT NULL,  -- that declared it; the largest bigint if it was set by hand
-    name      text COLLATE "C" NOT NULL,
-    running   bigint NOT NULL,
-    PRIMARY KEY (namespace, worker, name)
+    namespace   text COLLATE "C" NOT NULL,
+    declared_by bigint NOT NULL,  -- a worker's id; the largest bigint if it was set by hand
+    name        text COLLATE "C" NOT NULL,
+    running     bigint NOT NULL,
+    PRIMARY KEY (namespace, declared_by, name)
 );
 
 -- Completes dibs_limits.
 CREATE TABLE dibs_terms (
-    namespace text COLLATE "C" NOT NULL,
-    worker    bigint NOT NULL,
-    name      text COLLATE "C" NOT NULL,
-    terms     text COLLATE "C" NOT NULL,  -- JSON: all terms that the worker declared, or the rate that was set by hand
-    PRIMARY KEY (namespace, worker, name)
+    namespace   text COLLATE "C" NOT NULL,
+    declared_by bigint NOT NULL,
+    name        text COLLATE "C" NOT NULL,
+    terms       text COLLATE "C" NOT NULL,  -- JSON: all terms that the worker declared, or the rate that was set by hand
+    PRIMARY KEY (namespace, declared_by, name)
 );
 
 CREATE TABLE dibs_schedules (
     namespace text COLLATE "C" NOT NULL,
-    name      text COLLATE "C" NOT NULL,
+    schedule  text COLLATE "C" NOT NULL,
     declared  integer NOT NULL,
     wake      bigint,         -- a worker must plan it from this time on; NULL if it is paused or asleep
     rewind    bigint,         -- and before this time, which means that the clock was set back
     record    text NOT NULL,  -- JSON
-    PRIMARY KEY (namespace, name)
+    PRIMARY KEY (namespace, schedule)
 ) WITH (vacuum_truncate = off);
 CREATE INDEX dibs_schedules_wake ON dibs_schedules (namespace, wake);
 CREATE INDEX dibs_schedules_rewind ON dibs_schedules (namespace, rewind);
@@ -71,11 +71,11 @@ CREATE INDEX dibs_schedules_rewind ON dibs_schedules (namespace, rewind);
 CREATE TABLE dibs_schedulers (namespace text COLLATE "C" PRIMARY KEY, joined bigint NOT NULL);
 
 -- The JSON of a job's keys. The server cannot search JSON that has a NUL.
-CREATE FUNCTION dibs_keys_1(headers text) RETURNS text LANGUAGE sql IMMUTABLE
+CREATE FUNCTION dibs_keys(headers text) RETURNS text LANGUAGE sql IMMUTABLE
 RETURN (replace(headers, chr(92) || 'u0000', chr(92) || 'ufffd')::json -> 'dibs-keys')::text;
 
 -- Lists calls that a caller's transaction has stored as parked jobs, for a worker to merge. It reads and locks nothing.
-CREATE FUNCTION dibs_arrive_1(seqs bigint[], queues text[]) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_arrive(seqs bigint[], queues text[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO dibs_waiting (place, of_queue, rank, not_before, line)
     SELECT seq, queue, 0, 0, '!' FROM unnest(seqs, queues) AS given (seq, queue);
@@ -84,19 +84,19 @@ END $$;
 -- Parking and merging
 
 -- The fields of `GatedJob`.
-CREATE TYPE dibs_gated_job_1 AS (
+CREATE TYPE dibs_gated_job AS (
     seq bigint, id text, queue text, due bigint, priority integer, expires bigint, attempt bigint, crashes bigint,
     task text, keys text, headers bytea, last_call bigint
 );
 
-CREATE FUNCTION dibs_gated_jobs_1(seqs bigint[]) RETURNS SETOF dibs_gated_job_1 LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_gated_jobs(seqs bigint[]) RETURNS SETOF dibs_gated_job LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
     RETURN QUERY
     SELECT wanted, c.id, s.queue,
            CASE WHEN s.due BETWEEN 32503680000000 AND 65007359999999 THEN nullif(s.due - 32503680000000, 0) ELSE s.due END,
-           s.priority, c.expires, c.attempt, c.crashes, c.task, dibs_keys_1(c.headers), convert_to(c.headers, 'UTF8'),
+           s.priority, c.expires, c.attempt, c.crashes, c.task, dibs_keys(c.headers), convert_to(c.headers, 'UTF8'),
            -- The seq of a retry says nothing about the age of its arguments.
            coalesce(s.last_call, CASE WHEN c.attempt = 1 AND c.crashes = 0 AND c.unknown_since IS NULL THEN wanted END, 0)
     FROM unnest(seqs) AS wanted,
@@ -104,17 +104,17 @@ BEGIN
          LATERAL (SELECT * FROM dibs_calls WHERE seq = wanted LIMIT 1) AS c;
 END $$;
 
-CREATE FUNCTION dibs_find_gated_1(ids text[]) RETURNS SETOF dibs_gated_job_1 LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_find_gated(ids text[]) RETURNS SETOF dibs_gated_job LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
-    RETURN QUERY SELECT * FROM dibs_gated_jobs_1(ARRAY(
+    RETURN QUERY SELECT * FROM dibs_gated_jobs(ARRAY(
         SELECT c.seq FROM dibs_calls AS c WHERE c.id = ANY (ids) AND c.headers LIKE '%"dibs-keys"%'
         AND (SELECT state FROM dibs_states WHERE seq = c.seq) < 2));
 END $$;
 
 -- Locks at most `most` calls that wait to be merged, from the place `start` on.
-CREATE FUNCTION dibs_find_unmerged_1(q text, start bigint, most integer) RETURNS SETOF dibs_gated_job_1
+CREATE FUNCTION dibs_find_unmerged(q text, start bigint, most integer) RETURNS SETOF dibs_gated_job
 LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -126,13 +126,13 @@ DECLARE
         SELECT seq FROM dibs_states WHERE seq = ANY (listed) AND state + 0 = 1 AND keys IS NULL
         ORDER BY seq FOR UPDATE SKIP LOCKED);
 BEGIN
-    PERFORM dibs_remove_stale_1(listed) WHERE cardinality(locked) < cardinality(listed);
-    RETURN QUERY SELECT * FROM dibs_gated_jobs_1(locked);
+    PERFORM dibs_remove_stale(listed) WHERE cardinality(locked) < cardinality(listed);
+    RETURN QUERY SELECT * FROM dibs_gated_jobs(locked);
 END $$;
 
 -- Locks these keys against other merges, and then their parked jobs. The keys share 256 locks, because the server has
 -- room for only some thousand.
-CREATE FUNCTION dibs_find_waiting_1(wanted text[]) RETURNS SETOF dibs_gated_job_1 LANGUAGE plpgsql
+CREATE FUNCTION dibs_find_waiting(wanted text[]) RETURNS SETOF dibs_gated_job LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
@@ -143,11 +143,11 @@ BEGIN
         PERFORM pg_advisory_xact_lock('dibs_merges'::regclass::integer, bucket);
     END LOOP;
     locked := ARRAY(SELECT seq FROM dibs_states WHERE unique_key = ANY (wanted) AND state::integer = 1 FOR UPDATE);
-    RETURN QUERY SELECT * FROM dibs_gated_jobs_1(locked);
+    RETURN QUERY SELECT * FROM dibs_gated_jobs(locked);
 END $$;
 
 -- The lock keeps a job from being deleted before the calls that are merged into it are visible.
-CREATE FUNCTION dibs_find_running_1(wanted text[]) RETURNS SETOF dibs_gated_job_1 LANGUAGE plpgsql
+CREATE FUNCTION dibs_find_running(wanted text[]) RETURNS SETOF dibs_gated_job LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
@@ -155,11 +155,11 @@ DECLARE
         SELECT seq FROM dibs_states
         WHERE unique_key = ANY (wanted) AND state::integer = 2 AND receipt + 0 >= 1::bigint << 40 FOR UPDATE);
 BEGIN
-    RETURN QUERY SELECT * FROM dibs_gated_jobs_1(locked) AS found_job
+    RETURN QUERY SELECT * FROM dibs_gated_jobs(locked) AS found_job
     WHERE (SELECT job FROM dibs_cancels WHERE job = found_job.id) IS NULL;
 END $$;
 
-CREATE FUNCTION dibs_drop_calls_1(ids text[]) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_drop_calls(ids text[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
@@ -171,7 +171,7 @@ BEGIN
 END $$;
 
 -- Gives a job these headers, and a copy of the body and the tags of a call or of a newer job.
-CREATE FUNCTION dibs_take_content_1(job_id text, call_id text, new_headers text, call_seq bigint) RETURNS void
+CREATE FUNCTION dibs_take_content(job_id text, call_id text, new_headers text, call_seq bigint) RETURNS void
 LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -191,7 +191,7 @@ BEGIN
     INSERT INTO dibs_tags (job, name, text) SELECT job_id, name, text FROM dibs_tags WHERE job = call_id;
 END $$;
 
-CREATE FUNCTION dibs_note_blocked_1(queues text[]) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_note_blocked(queues text[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO dibs_blocked_queues
     SELECT DISTINCT queue FROM unnest(queues) AS queue
@@ -199,7 +199,7 @@ BEGIN
 END $$;
 
 -- `jobs` has [seq, due, priority, expires, keys, unique key] for each job, and `waiting` has each `WaitingRow`.
-CREATE FUNCTION dibs_park_1(jobs jsonb, waiting jsonb) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_park(jobs jsonb, waiting jsonb) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
@@ -209,7 +209,7 @@ BEGIN
     FOR job IN SELECT jsonb_array_elements(jobs) LOOP
         UPDATE dibs_states
         SET state = 1, due = (job ->> 1)::bigint, priority = (job ->> 2)::integer,
-            lane = dibs_lane_1((job ->> 2)::integer), keys = job ->> 4, unique_key = job ->> 5
+            lane = dibs_lane((job ->> 2)::integer), keys = job ->> 4, unique_key = job ->> 5
         WHERE seq = (job ->> 0)::bigint;
         UPDATE dibs_calls SET expires = (job ->> 3)::bigint
         WHERE seq = (job ->> 0)::bigint AND expires IS DISTINCT FROM (job ->> 3)::bigint;
@@ -221,7 +221,7 @@ BEGIN
                w ->> 7, (w ->> 8)::bigint
         FROM jsonb_array_elements(waiting) AS w RETURNING of_queue, line)
     SELECT array_agg(of_queue) INTO blocked FROM added WHERE line NOT IN ('', chr(3));
-    PERFORM dibs_note_blocked_1(blocked) WHERE blocked IS NOT NULL;
+    PERFORM dibs_note_blocked(blocked) WHERE blocked IS NOT NULL;
 END $$;
 
 -- Reading the lines
@@ -230,7 +230,7 @@ END $$;
 -- bookmark: what the worker saw first at its last look, or else a row that was written since.
 
 -- The oldest transaction whose rows are visible now, but may not have been in the snapshot `seen`.
-CREATE FUNCTION dibs_gate_since_1(seen text) RETURNS xid8 LANGUAGE plpgsql STABLE AS $$
+CREATE FUNCTION dibs_gate_since(seen text) RETURNS xid8 LANGUAGE plpgsql STABLE AS $$
 BEGIN
     RETURN coalesce(
         (SELECT min(x) FROM pg_snapshot_xip(seen::pg_snapshot) AS x WHERE pg_visible_in_snapshot(x, pg_current_snapshot())),
@@ -238,17 +238,17 @@ BEGIN
 END $$;
 
 -- Whether a job may have been parked in this queue since the snapshot `seen`.
-CREATE FUNCTION dibs_gate_news_1(q text, seen text) RETURNS boolean LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_gate_news(q text, seen text) RETURNS boolean LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
-    since xid8 := dibs_gate_since_1(seen);
+    since xid8 := dibs_gate_since(seen);
 BEGIN
     RETURN (SELECT true FROM dibs_waiting WHERE of_queue = q AND xid >= since ORDER BY xid LIMIT 1) IS NOT NULL;
 END $$;
 
 -- The jobs of one priority in a line, from a turn and a place on, as [turn, seq, it is not its own queue, keys].
-CREATE FUNCTION dibs_line_1(q text, of_line text, of_rank integer, first_turn bigint, start bigint, most integer)
+CREATE FUNCTION dibs_line(q text, of_line text, of_rank integer, first_turn bigint, start bigint, most integer)
 RETURNS json LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -264,11 +264,11 @@ BEGIN
 END $$;
 
 -- The jobs that hold keys, as [seq, keys]. `known` has those that did in the snapshot `seen`.
-CREATE FUNCTION dibs_holders_1(seen text, known bigint[]) RETURNS json LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_read_holders(seen text, known bigint[]) RETURNS json LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
-    since xid8 := dibs_gate_since_1(seen);
+    since xid8 := dibs_gate_since(seen);
     newer bigint[] := ARRAY(SELECT seq FROM dibs_states WHERE state = 2 AND keys IS NOT NULL AND xid >= since ORDER BY xid);
 BEGIN
     RETURN to_json(ARRAY(
@@ -277,12 +277,12 @@ BEGIN
 END $$;
 
 -- The fields of `QueueLook`. `mark` has those of `_Bookmark`. Lines that begin with the character 1 or 2 are left out.
-CREATE FUNCTION dibs_look_at_queue_1(q text, mark jsonb, of_due integer, of_key integer) RETURNS json
+CREATE FUNCTION dibs_look_at_queue(q text, mark jsonb, of_due integer, of_key integer) RETURNS json
 LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
-    since xid8 := dibs_gate_since_1(mark ->> 0);
+    since xid8 := dibs_gate_since(mark ->> 0);
     first_due bigint;
     first_deadline bigint;
     parts json;
@@ -302,15 +302,15 @@ BEGIN
         GROUP BY line, rank)
     SELECT least(min(due) FILTER (WHERE line IS NULL), (mark ->> 1)::bigint), least(min(deadline), (mark ->> 2)::bigint),
            json_agg(json_build_array(
-               line, rank, dibs_line_1(q, line, rank, turn, place, CASE WHEN line IN ('', chr(3)) THEN of_due ELSE of_key END)
+               line, rank, dibs_line(q, line, rank, turn, place, CASE WHEN line IN ('', chr(3)) THEN of_due ELSE of_key END)
            )) FILTER (WHERE ascii(line) NOT IN (1, 2)),
            bool_or(ascii(line) = 1), bool_or(ascii(line) = 2), bool_or(turn > 0)
     INTO first_due, first_deadline, parts, has_resting, has_behind, has_turns FROM starts;
     IF has_resting OR mark ->> 4 IS NOT NULL OR mark ->> 0 IS NULL THEN
-        timers := dibs_timers_1(q, (mark ->> 4)::bigint, since);
+        timers := dibs_read_timers(q, (mark ->> 4)::bigint, since);
     END IF;
     IF has_behind OR (mark -> 5)::boolean THEN
-        has_behind := EXISTS (SELECT FROM dibs_held_back_1(q, '', 1));
+        has_behind := EXISTS (SELECT FROM dibs_held_back(q, '', 1));
     END IF;
     IF has_turns THEN
         clocks := to_json(ARRAY(SELECT json_build_array(rank, clock, shared) FROM dibs_turns WHERE of_queue = q));
@@ -319,13 +319,17 @@ BEGIN
         (SELECT not_before FROM dibs_waiting WHERE of_queue = q AND line IS NULL AND not_before >= first_due
          ORDER BY not_before LIMIT 1),
         (SELECT deadline FROM dibs_waiting WHERE of_queue = q AND deadline >= first_deadline ORDER BY deadline LIMIT 1),
-        coalesce(parts, '[]'), coalesce((SELECT paused = 1 FROM dibs_queues WHERE name = q), false),
+        coalesce(parts, '[]'), coalesce((SELECT is_paused = 1 FROM dibs_queues WHERE name = q), false),
         timers, coalesce(has_behind, false), clocks);
 END $$;
 
 -- Claiming. These functions skip the rows that another transaction has locked.
 
-CREATE FUNCTION dibs_promote_parked_1(q text, start bigint, moment bigint, most integer) RETURNS SETOF dibs_waiting
+CREATE TYPE dibs_place AS (
+    place bigint, not_before bigint, turn bigint, rank integer, of_queue text COLLATE "C", fair text COLLATE "C"
+);
+
+CREATE FUNCTION dibs_promote_parked(q text, start bigint, moment bigint, most integer) RETURNS SETOF dibs_place
 LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -334,10 +338,10 @@ BEGIN
     UPDATE dibs_waiting SET line = '', xid = pg_current_xact_id() WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM dibs_waiting WHERE of_queue = q AND line IS NULL AND not_before BETWEEN start AND moment
         ORDER BY not_before LIMIT most FOR UPDATE SKIP LOCKED))
-    RETURNING *;
+    RETURNING place, not_before, turn, rank, of_queue, fair;
 END $$;
 
-CREATE FUNCTION dibs_move_parked_1(to_line text, seqs bigint[]) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_move_parked(to_line text, seqs bigint[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
@@ -349,11 +353,11 @@ BEGIN
             FOR UPDATE SKIP LOCKED))
         RETURNING of_queue)
     SELECT array_agg(of_queue) INTO blocked FROM moved;
-    PERFORM dibs_note_blocked_1(blocked) WHERE blocked IS NOT NULL;
+    PERFORM dibs_note_blocked(blocked) WHERE blocked IS NOT NULL;
 END $$;
 
 -- One statement decides, so the rows of a job that was parked again meanwhile are either kept or not seen.
-CREATE FUNCTION dibs_remove_stale_1(seqs bigint[]) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_remove_stale(seqs bigint[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
@@ -364,7 +368,7 @@ BEGIN
 END $$;
 
 -- Locks expired jobs, so that no merge extends them before they are held.
-CREATE FUNCTION dibs_find_expired_1(q text, start bigint, moment bigint, most integer) RETURNS SETOF bigint
+CREATE FUNCTION dibs_find_expired(q text, start bigint, moment bigint, most integer) RETURNS SETOF bigint
 LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -374,12 +378,12 @@ DECLARE
         ORDER BY deadline LIMIT most);
     locked bigint[] := ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY (listed) AND state + 0 = 1 FOR UPDATE SKIP LOCKED);
 BEGIN
-    PERFORM dibs_remove_stale_1(listed);
+    PERFORM dibs_remove_stale(listed);
     RETURN QUERY SELECT seq FROM dibs_calls WHERE seq = ANY (locked) AND expires < moment;
 END $$;
 
 -- Waits a moment for these jobs. Otherwise a steady stream of merges would keep a job locked, and it would never start.
-CREATE FUNCTION dibs_await_parked_1(seqs bigint[]) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_await_parked(seqs bigint[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off SET lock_timeout = '200ms' AS $$
 BEGIN
@@ -389,7 +393,7 @@ EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
 END $$;
 
 -- The [limit, by, cost] of each limit in the JSON of a job's keys.
-CREATE FUNCTION dibs_limit_3(keys text) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
+CREATE FUNCTION dibs_limit(keys text) RETURNS jsonb LANGUAGE plpgsql IMMUTABLE AS $$
 DECLARE
     found_keys jsonb := replace(keys, chr(92) || 'u0000', chr(92) || 'ufffd');
 BEGIN
@@ -400,9 +404,9 @@ END $$;
 
 -- Starts those of these jobs that are still parked, and due or expired. An expired job holds no keys.
 -- A debounced call can give a job other limit keys and costs, which the claim has not checked. So `limits` has the
--- value of dibs_limit_3 that the claim saw, by seq.
-CREATE FUNCTION dibs_hold_parked_3(seqs bigint[], q text, new_receipt bigint, moment bigint, limits jsonb)
-RETURNS SETOF dibs_jobs LANGUAGE plpgsql
+-- value of dibs_limit that the claim saw, by seq.
+CREATE FUNCTION dibs_hold_parked(seqs bigint[], q text, new_receipt bigint, moment bigint, limits jsonb)
+RETURNS SETOF dibs_claimed LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
@@ -412,13 +416,13 @@ DECLARE
 BEGIN
     PERFORM FROM dibs_workers WHERE id = new_receipt >> 40 FOR KEY SHARE;
     -- Behind a pooler a connection can outlast a crash, after which xids are used again and its bookmarks miss holders.
-    IF NOT FOUND OR (dibs_session_1(new_receipt >> 40)).boot IS NULL OR (SELECT paused = 1 FROM dibs_queues WHERE name = q) THEN
+    IF NOT FOUND OR (dibs_session(new_receipt >> 40)).boot IS NULL OR (SELECT is_paused = 1 FROM dibs_queues WHERE name = q) THEN
         RETURN;
     END IF;
     FOR attempt IN 1..2 LOOP
         locked := ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY (seqs) AND state + 0 = 1 FOR UPDATE SKIP LOCKED);
         EXIT WHEN attempt = 2 OR cardinality(locked) = cardinality(seqs);
-        PERFORM dibs_await_parked_1(seqs);
+        PERFORM dibs_await_parked(seqs);
     END LOOP;
     expired := ARRAY(SELECT seq FROM dibs_calls WHERE seq = ANY (locked) AND expires < moment);
     WITH started_jobs AS (
@@ -427,10 +431,12 @@ BEGIN
             xid = pg_current_xact_id(), keys = CASE WHEN seq <> ALL (expired) THEN keys END,
             unique_key = CASE WHEN seq <> ALL (expired) THEN unique_key END
         WHERE seq = ANY (locked) AND (due - 32503680000000 <= moment OR seq = ANY (expired))
-            AND (last_call IS NULL OR NOT limits ? seq::text OR limits -> seq::text = dibs_limit_3(keys))
+            AND (last_call IS NULL OR NOT limits ? seq::text OR limits -> seq::text = dibs_limit(keys))
         RETURNING seq)
     SELECT array_agg(seq) INTO held FROM started_jobs;
-    PERFORM dibs_remove_stale_1(seqs);
+    PERFORM dibs_remove_stale(seqs);
     RETURN QUERY SELECT job.* FROM unnest(held) AS wanted, LATERAL (
-        SELECT * FROM dibs_jobs WHERE seq = wanted AND state + 0 = 2 LIMIT 1) AS job;
+        SELECT id, priority, due, expires, attempt, crashes, suspect, enqueued, unknown_since, keep, private, task,
+               content_type, headers, properties, error, body, seq, returns
+        FROM dibs_jobs WHERE seq = wanted AND state + 0 = 2 LIMIT 1) AS job;
 END $$;

@@ -3,12 +3,12 @@
 
 -- Those of a worker's queues, apart from `skipped`, that may have got a ready, delayed or parked job since the snapshot
 -- `seen`. Without a valid snapshot, all that have such a job. NULL if the worker has no row.
-CREATE FUNCTION dibs_stirred_1(me bigint, skipped text[], seen text) RETURNS text[] LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_stirred(me bigint, skipped text[], seen text) RETURNS text[] LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET enable_memoize = off SET jit = off AS $$
 DECLARE
     since xid8 := CASE WHEN pg_snapshot_xmax(seen::pg_snapshot) <= pg_snapshot_xmax(pg_current_snapshot())
-                       THEN dibs_gate_since_1(seen) ELSE '0' END;
+                       THEN dibs_gate_since(seen) ELSE '0' END;
     asked text[] := (
         SELECT ARRAY(SELECT json_array_elements_text(queues::json) EXCEPT SELECT unnest(skipped))
         FROM dibs_workers WHERE id = me);
@@ -30,7 +30,7 @@ END $$;
 
 -- The fields of `doze._Pulse` as JSON. Its work does not grow with the number of workers. A worker's flag is the
 -- advisory lock whose key is the complement of its connection's. Only a worker that `listens` may rely on one.
-CREATE FUNCTION dibs_pulse_1(
+CREATE FUNCTION dibs_pulse(
     me bigint, seen text, last_ms bigint, now_ms bigint, soon_ms bigint, prefix text, watchers integer, flag bigint,
     listens boolean)
 RETURNS text LANGUAGE plpgsql
@@ -43,7 +43,7 @@ DECLARE
 BEGIN
     RETURN (SELECT to_json(ARRAY[
         to_json(pg_current_snapshot()::text),
-        to_json(CASE WHEN seen IS NULL THEN true ELSE dibs_stirred_1(me, '{}', seen) IS DISTINCT FROM '{}' END),
+        to_json(CASE WHEN seen IS NULL THEN true ELSE dibs_stirred(me, '{}', seen) IS DISTINCT FROM '{}' END),
         to_json(coalesce(
             (SELECT true FROM dibs_schedules WHERE namespace = prefix AND wake <= soon_ms ORDER BY wake LIMIT 1),
             (SELECT true FROM dibs_schedules WHERE namespace = prefix AND rewind > now_ms ORDER BY rewind LIMIT 1),
@@ -51,13 +51,13 @@ BEGIN
                 SELECT FROM dibs_finished WHERE state = wanted AND ended + keep >= last_ms AND ended + keep < now_ms
                 ORDER BY ended + keep LIMIT 1) AS first LIMIT 1),
             (SELECT true FROM dibs_cancel_backlog ORDER BY flow LIMIT 1),
-            CASE WHEN ring <> '{}' THEN (SELECT true FROM dibs_suspects_2(me, true, false, watchers) LIMIT 1) END,
+            CASE WHEN ring <> '{}' THEN (SELECT true FROM dibs_suspects(me, true, false, watchers) LIMIT 1) END,
             false)),
         to_json(hashtext(ARRAY(
             SELECT (other, (SELECT revision FROM dibs_catalogs WHERE worker = other))::text
             FROM unnest(ring) AS other)::text)),
         to_json(EXISTS (
-            SELECT FROM unnest(ring[1 : watchers]) AS other, dibs_session_1(other) AS its
+            SELECT FROM unnest(ring[1 : watchers]) AS other, dibs_session(other) AS its
             WHERE its.lock IS NOT NULL AND (NOT listens OR pg_try_advisory_xact_lock_shared(~its.lock)))),
         to_json(coalesce(pg_try_advisory_lock(flag), false))]));
 END $$;

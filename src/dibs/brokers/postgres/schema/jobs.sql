@@ -92,5 +92,12 @@ FROM (
     FROM dibs_finished
 ) AS states LEFT JOIN dibs_calls USING (seq);
 
-CREATE FUNCTION dibs_lane_1(priority integer) RETURNS smallint LANGUAGE sql IMMUTABLE
+-- The columns of a delivery.
+CREATE TYPE dibs_claimed AS (
+    id text, priority integer, due bigint, expires bigint, attempt bigint, crashes bigint, suspect smallint,
+    enqueued bigint, unknown_since bigint, keep bigint, private smallint, task text, content_type text, headers text,
+    properties text, error text, body bytea, seq bigint, returns integer
+);
+
+CREATE FUNCTION dibs_lane(priority integer) RETURNS smallint LANGUAGE sql IMMUTABLE
 RETURN (2 * least(greatest(priority, 0), 9))::smallint;

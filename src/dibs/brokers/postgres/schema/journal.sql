@@ -6,10 +6,9 @@ CREATE TABLE dibs_journal (
     data  bytea NOT NULL,
     PRIMARY KEY (job, start)
 ) WITH (vacuum_truncate = off, autovacuum_vacuum_scale_factor = 0.05);
-CREATE INDEX dibs_journal_first ON dibs_journal (job) WHERE start = 0;
 
 -- Appends entries in their order, if their jobs still have these receipts. The commit waits for the disk.
-CREATE FUNCTION dibs_append_1(ids text[], seqs bigint[], receipts bigint[], entries bytea[]) RETURNS void
+CREATE FUNCTION dibs_append(ids text[], seqs bigint[], receipts bigint[], entries bytea[]) RETURNS void
 LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
@@ -23,8 +22,8 @@ BEGIN
     PERFORM set_config('synchronous_commit', 'on', true);
 END $$;
 
--- Deletes the journals of these deleted jobs. dibs_forget_1 deletes their other rows.
-CREATE FUNCTION dibs_forget_journals_1(ids text[]) RETURNS void LANGUAGE plpgsql
+-- Deletes the journals of these deleted jobs. dibs_forget deletes their other rows.
+CREATE FUNCTION dibs_forget_journals(ids text[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 BEGIN
     DELETE FROM dibs_journal WHERE job = ANY (ids);

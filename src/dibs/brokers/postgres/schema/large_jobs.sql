@@ -1,7 +1,7 @@
 -- Claims that stop at a bound in bytes. transitions.sql explains the SET clauses.
 
--- The size of a call, as in dibs_calls_of_1. Without a SET clause, the planner inlines this.
-CREATE FUNCTION dibs_size_of_1(of_seq bigint) RETURNS TABLE (size integer) LANGUAGE sql STABLE AS $$
+-- The size of a call, as in dibs_calls_of. Without a SET clause, the planner inlines this.
+CREATE FUNCTION dibs_size_of(of_seq bigint) RETURNS TABLE (size integer) LANGUAGE sql STABLE AS $$
     SELECT CASE WHEN length(body) > 0 THEN length(body)
                 ELSE coalesce((SELECT length(apart.body) FROM dibs_bodies AS apart WHERE job = id), 0) END
            + coalesce(octet_length(headers), 0) + coalesce(octet_length(error), 0)
@@ -9,7 +9,7 @@ CREATE FUNCTION dibs_size_of_1(of_seq bigint) RETURNS TABLE (size integer) LANGU
 $$;
 
 -- Returns the first of these jobs, up to the one with which they exceed `most_bytes`.
-CREATE FUNCTION dibs_fitting_1(seqs bigint[], most_bytes bigint) RETURNS bigint[] LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_fitting(seqs bigint[], most_bytes bigint) RETURNS bigint[] LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 BEGIN
     IF cardinality(seqs) < 2 THEN
@@ -18,37 +18,30 @@ BEGIN
     RETURN seqs[1:(
         SELECT count(*) FROM (
             SELECT sum(size) OVER (ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS bytes_before
-            FROM unnest(seqs) AS chosen LEFT JOIN dibs_size_of_1(chosen) ON true) AS running
+            FROM unnest(seqs) AS chosen LEFT JOIN dibs_size_of(chosen) ON true) AS running
         WHERE coalesce(bytes_before, 0) <= most_bytes)];
 END $$;
-
--- The columns of dibs_claimed_1. If a new function used that type, `pg_restore --clean` of an older dump could not drop it.
-CREATE TYPE dibs_claimed_3 AS (
-    id text, priority integer, due bigint, expires bigint, attempt bigint, crashes bigint, suspect smallint,
-    enqueued bigint, unknown_since bigint, keep bigint, private smallint, task text, content_type text, headers text,
-    properties text, error text, body bytea, seq bigint, returns integer
-);
 
 -- Makes due jobs ready, and then claims at most `wanted`. It takes a job only if those before it have at most
 -- `most_bytes`. The last row is not a job: its `id` is the new bookmark, its `priority` is 1 if any task is paused, and
 -- its `due` has the bytes of all jobs.
-CREATE FUNCTION dibs_claim_3(
+CREATE FUNCTION dibs_claim(
     of_queue text, wanted integer, new_receipt bigint, now_ms bigint, bookmark text, most_bytes bigint
-) RETURNS SETOF dibs_claimed_3 LANGUAGE plpgsql
+) RETURNS SETOF dibs_claimed LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
 DECLARE
-    mark dibs_bookmark_1 := dibs_look_1(of_queue, bookmark::dibs_bookmark_1);
-    head dibs_head_1;
+    mark dibs_bookmark := dibs_look(of_queue, bookmark::dibs_bookmark);
+    head dibs_head;
     places tid[];
     got_bytes bigint := 0;
     candidate record;
-    last dibs_claimed_3;
+    last dibs_claimed;
 BEGIN
     <<taking>>
     BEGIN
         EXIT taking WHEN mark.due > now_ms AND cardinality(mark.heads) = 0;
-        EXIT taking WHEN EXISTS (SELECT FROM dibs_queues WHERE name = of_queue AND paused = 1);
+        EXIT taking WHEN EXISTS (SELECT FROM dibs_queues WHERE name = of_queue AND is_paused = 1);
         PERFORM FROM dibs_workers WHERE id = new_receipt >> 40 FOR KEY SHARE;  -- a recovery locks it FOR UPDATE
         IF NOT FOUND THEN
             RAISE no_data_found USING MESSAGE = 'this worker was taken for dead';
@@ -61,12 +54,12 @@ BEGIN
                 SELECT ctid FROM dibs_states
                 WHERE state = 1 AND queue = of_queue AND due BETWEEN mark.due AND least(now_ms, 32503679999999)
                 ORDER BY due LIMIT greatest(wanted, 1000) FOR UPDATE SKIP LOCKED));
-            mark := dibs_look_1(of_queue, mark);
+            mark := dibs_look(of_queue, mark);
         END IF;
         FOREACH head IN ARRAY mark.heads LOOP
             places := '{}';
             FOR candidate IN
-                SELECT ctid, (SELECT size FROM dibs_size_of_1(job.seq)) AS size FROM dibs_states AS job
+                SELECT ctid, (SELECT size FROM dibs_size_of(job.seq)) AS size FROM dibs_states AS job
                 WHERE state = 0 AND queue = of_queue AND lane = head.lane AND (xid, seq) >= (head.xid, head.seq)
                 ORDER BY xid, seq LIMIT wanted FOR UPDATE SKIP LOCKED
             LOOP

@@ -1,14 +1,33 @@
--- One row. The version changes only if older releases can no longer use the schema. No row means version 1, because
--- a dump without data leaves none. A table in a publication needs a primary key or another replica identity.
-CREATE TABLE dibs_meta (version integer PRIMARY KEY);
-INSERT INTO dibs_meta (version) VALUES (1);
+-- One row, which brokers/tables/versions.py explains. A dump without data leaves none, and then the default of
+-- `version` counts for both. It has no key, because a subscriber of logical replication gets a second row.
+CREATE TABLE dibs_meta (version integer NOT NULL DEFAULT 2, oldest integer NOT NULL DEFAULT 2);
+ALTER TABLE dibs_meta REPLICA IDENTITY FULL;
+INSERT INTO dibs_meta DEFAULT VALUES;
+
+-- Fails if a migration has shut out the code for this version. Its lock keeps a migration waiting until the commit.
+CREATE FUNCTION dibs_admit(own integer) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    IF EXISTS (SELECT FROM dibs_meta WHERE oldest > own) THEN
+        RAISE SQLSTATE 'DB002' USING MESSAGE = 'A newer dibs has migrated the schema. Nothing was stored. Upgrade dibs.';
+    END IF;
+    RETURN true;
+END $$;
 
 -- A random id that tells this schema from those of other databases, and from a copy under another database name.
 -- It is in a function, because a row may be invisible to an application's older transaction.
-CREATE FUNCTION dibs_installation_1() RETURNS text LANGUAGE sql STABLE RETURN '';
+CREATE FUNCTION dibs_installation() RETURNS text LANGUAGE sql STABLE RETURN '';
 DO $$ BEGIN
     EXECUTE format(
         'CREATE OR REPLACE FUNCTION %s() RETURNS text LANGUAGE sql STABLE '
         'RETURN left(encode(sha256(textsend(%L::text || current_database())), %L), 32)',
-        'dibs_installation_1'::regproc, gen_random_uuid(), 'hex');
+        'dibs_installation'::regproc, gen_random_uuid(), 'hex');
+END $$;
+
+-- Shuts out the code for version 1. That calls this when it reads dibs_meta, and takes an empty table for its own.
+CREATE FUNCTION dibs_installation_1() RETURNS text LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM dibs_meta) THEN
+        RAISE SQLSTATE 'DB002' USING MESSAGE = 'The schema is that of a newer dibs. Upgrade dibs';
+    END IF;
+    RETURN '';
 END $$;

@@ -16,13 +16,13 @@ CREATE TABLE dibs_order (
 CREATE INDEX dibs_order_line ON dibs_order (limit_key, position);
 
 -- Lists jobs that a caller's transaction has stored. If that were left to a worker, later jobs could start first.
-CREATE FUNCTION dibs_arrive_in_order_1(keys text[], seqs bigint[], ids text[]) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_arrive_in_order(keys text[], seqs bigint[], ids text[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     INSERT INTO dibs_order (limit_key, position, job) SELECT * FROM unnest(keys, seqs, ids) ON CONFLICT DO NOTHING;
 END $$;
 
 -- A job that comes back from a failed or lost run stays first, also if a transaction has committed an older job meanwhile.
-CREATE FUNCTION dibs_join_order_1(keys text[], seqs bigint[], ids text[]) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_join_order(keys text[], seqs bigint[], ids text[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
@@ -30,11 +30,11 @@ BEGIN
     WHERE job = ANY (ids) AND position + 0 > 0 AND (
         SELECT seq <> position OR returns > 0 FROM dibs_states
         WHERE seq = (SELECT seq FROM dibs_calls WHERE id = job));
-    PERFORM dibs_arrive_in_order_1(keys, seqs, ids);
+    PERFORM dibs_arrive_in_order(keys, seqs, ids);
 END $$;
 
 -- The lock keeps a job from ending before its row is visible.
-CREATE FUNCTION dibs_join_order_late_1(keys text[], seqs bigint[]) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_join_order_late(keys text[], seqs bigint[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
@@ -47,7 +47,7 @@ BEGIN
 END $$;
 
 -- Removes these jobs, and locks and returns their keys.
-CREATE FUNCTION dibs_leave_order_1(ids text[]) RETURNS text[] LANGUAGE plpgsql
+CREATE FUNCTION dibs_leave_order(ids text[]) RETURNS text[] LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
@@ -62,16 +62,16 @@ BEGIN
     RETURN keys;
 END $$;
 
--- Does as dibs_move_parked_1 for the line behind a key's first job, unless another transaction has the key's lock.
-CREATE FUNCTION dibs_hold_back_1(to_line text, seqs bigint[]) RETURNS void LANGUAGE plpgsql AS $$
+-- Does as dibs_move_parked for the line behind a key's first job, unless another transaction has the key's lock.
+CREATE FUNCTION dibs_hold_back(to_line text, seqs bigint[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     IF pg_try_advisory_xact_lock('dibs_order'::regclass::integer, hashtext(substr(to_line, 2)) & 255) THEN
-        PERFORM dibs_move_parked_1(to_line, seqs);
+        PERFORM dibs_move_parked(to_line, seqs);
     END IF;
 END $$;
 
 -- Each key with the fields of `First`.
-CREATE FUNCTION dibs_firsts_1(keys text[]) RETURNS TABLE (of_key text, first_seq bigint, first_id text, is_held_back boolean)
+CREATE FUNCTION dibs_firsts(keys text[]) RETURNS TABLE (of_key text, first_seq bigint, first_id text, is_held_back boolean)
 LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -88,7 +88,7 @@ END $$;
 
 -- Moves these jobs from behind a first job to the due jobs, and returns their queues. To wait for a locked row could
 -- deadlock with the cancel of its job, which releases the next job itself.
-CREATE FUNCTION dibs_release_1(seqs bigint[]) RETURNS SETOF text LANGUAGE plpgsql
+CREATE FUNCTION dibs_release(seqs bigint[]) RETURNS SETOF text LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
@@ -99,18 +99,18 @@ BEGIN
     RETURNING of_queue::text;
 END $$;
 
-CREATE FUNCTION dibs_release_all_1(q text, keys text[], most integer) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_release_all(q text, keys text[], most integer) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
-    PERFORM dibs_release_1(ARRAY(
+    PERFORM dibs_release(ARRAY(
         SELECT place FROM unnest(keys) AS key, LATERAL (
             SELECT place FROM dibs_waiting WHERE of_queue = q AND line = chr(2) || key ORDER BY rank LIMIT most) AS behind
         LIMIT most));
 END $$;
 
 -- The first `most` keys after `after` that have jobs behind their first.
-CREATE FUNCTION dibs_held_back_1(q text, after text, most integer) RETURNS SETOF text LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_held_back(q text, after text, most integer) RETURNS SETOF text LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN

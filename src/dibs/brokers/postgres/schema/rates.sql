@@ -1,6 +1,6 @@
 -- Rates and pauses. tables/rate_table.py calls these functions, and brokers/rates.py has the formulas.
 
--- The keys that have recently started a job or were paused. A writer holds the key's lock; see dibs_await_keys_1.
+-- The keys that have recently started a job or were paused. A writer holds the key's lock; see dibs_await_keys.
 CREATE TABLE dibs_rates (
     noted_at     bigint NOT NULL,
     free_at_us   bigint NOT NULL,
@@ -32,15 +32,17 @@ CREATE INDEX dibs_timers_wake ON dibs_timers (of_queue, wake);
 CREATE INDEX dibs_timers_since ON dibs_timers (of_queue, since);
 CREATE INDEX dibs_timers_news ON dibs_timers (of_queue, xid);
 
-CREATE FUNCTION dibs_paces_1(wanted text[]) RETURNS SETOF dibs_rates LANGUAGE plpgsql STABLE
+CREATE TYPE dibs_rate AS (limit_key text, idle_at bigint, noted_at bigint, free_at_us bigint, paused_until bigint);
+
+CREATE FUNCTION dibs_read_rates(wanted text[]) RETURNS SETOF dibs_rate LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
-    RETURN QUERY SELECT * FROM dibs_rates WHERE limit_key = ANY (wanted);
+    RETURN QUERY SELECT limit_key, idle_at, noted_at, free_at_us, paused_until FROM dibs_rates WHERE limit_key = ANY (wanted);
 END $$;
 
 -- Locks these keys for the transaction, and waits for them. All keys share 1,024 locks.
-CREATE FUNCTION dibs_await_keys_1(wanted text[]) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_await_keys(wanted text[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     bucket integer;
 BEGIN
@@ -50,17 +52,17 @@ BEGIN
 END $$;
 
 -- Deletes the paces of these keys, and lets the timers of these lines run out.
-CREATE FUNCTION dibs_forget_paces_1(keys text[], lines text[]) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_forget_rates(keys text[], lines text[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
-    PERFORM dibs_await_keys_1(keys);
+    PERFORM dibs_await_keys(keys);
     DELETE FROM dibs_rates WHERE limit_key = ANY (keys);
-    PERFORM dibs_set_timers_1(lines, array_fill(0::bigint, ARRAY[cardinality(lines)]), 0);
+    PERFORM dibs_set_timers(lines, array_fill(0::bigint, ARRAY[cardinality(lines)]), 0);
 END $$;
 
 -- The scan goes backwards, so it meets the dead rows of earlier prunings last.
-CREATE FUNCTION dibs_has_idle_paces_1(moment bigint) RETURNS boolean LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_has_idle_rates(moment bigint) RETURNS boolean LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
@@ -69,7 +71,7 @@ END $$;
 
 -- Deletes at most `most` idle paces, and returns their number. Timers need no pruning: a worker of their queue reads
 -- them even if no job is parked, and deletes those of empty lines.
-CREATE FUNCTION dibs_prune_paces_1(moment bigint, most integer, OUT pruned integer) LANGUAGE plpgsql
+CREATE FUNCTION dibs_prune_rates(moment bigint, most integer, OUT pruned integer) LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
@@ -79,7 +81,7 @@ BEGIN
 END $$;
 
 -- One statement decides. If it sees a timer, it also sees the jobs that came with it, so no job is left without one.
-CREATE FUNCTION dibs_set_timers_1(lines text[], wakes bigint[], moment bigint) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_set_timers(lines text[], wakes bigint[], moment bigint) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
@@ -93,7 +95,7 @@ BEGIN
 END $$;
 
 -- The first timer of a queue, and when its last one was set. `known` was the first before the transaction `news`.
-CREATE FUNCTION dibs_timers_1(q text, known bigint, news xid8) RETURNS json LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_read_timers(q text, known bigint, news xid8) RETURNS json LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 DECLARE
@@ -105,7 +107,7 @@ BEGIN
         FROM dibs_timers WHERE of_queue = q AND wake >= first ORDER BY wake LIMIT 1);
 END $$;
 
-CREATE FUNCTION dibs_next_wake_1(q text, moment bigint) RETURNS bigint LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_next_wake(q text, moment bigint) RETURNS bigint LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
@@ -114,7 +116,7 @@ END $$;
 
 -- The lines whose timers ran out from `start` to `moment`, or were set after `future`. Each has the first `of_key`
 -- jobs of each priority, as [line, [[rank, jobs], …]].
-CREATE FUNCTION dibs_woken_lines_1(q text, start bigint, moment bigint, future bigint, most integer, of_key integer)
+CREATE FUNCTION dibs_woken_lines(q text, start bigint, moment bigint, future bigint, most integer, of_key integer)
 RETURNS json LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -131,7 +133,7 @@ BEGIN
                 SELECT (SELECT rank FROM dibs_waiting WHERE of_queue = q AND line = name AND rank < ranks.found
                         ORDER BY rank DESC LIMIT 1)
                 FROM ranks WHERE ranks.found IS NOT NULL)
-            SELECT json_build_array(ranks.found, dibs_line_1(q, name, ranks.found, 0, 0, of_key))
+            SELECT json_build_array(ranks.found, dibs_line(q, name, ranks.found, 0, 0, of_key))
             FROM ranks WHERE ranks.found IS NOT NULL))
         FROM (SELECT DISTINCT unnest(woken)) AS lines (name)));
 END $$;

@@ -1,7 +1,7 @@
--- What dibs_enqueue calls; installer.py redirects it here. sql_calls.sql has the functions for keys and tags.
--- It inserts the rows itself. dibs_enqueue_2 would nearly double the cost of a trigger, and at a stricter level than
+-- What dibs_enqueue calls. sql_calls.sql has the functions for keys and tags.
+-- It inserts the rows itself. dibs_enqueue_batch would nearly double the cost of a trigger, and at a stricter level than
 -- READ COMMITTED it would take a subtransaction for each row.
-CREATE FUNCTION dibs_enqueue_call_3(task text, arguments jsonb, options jsonb) RETURNS text LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_enqueue_call(task text, arguments jsonb, options jsonb) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     now_ms bigint := floor(date_part('epoch', clock_timestamp()) * 1000);
     stamp text := lpad(to_hex(now_ms), 12, '0');
@@ -21,21 +21,21 @@ DECLARE
     ignored text;
 BEGIN
     IF task IS NULL THEN
-        PERFORM dibs_refuse_1('the task is NULL. Pass its name.');
+        PERFORM dibs_refuse('the task is NULL. Pass its name.');
     ELSIF jsonb_typeof(arguments) IS DISTINCT FROM 'object' THEN
-        PERFORM dibs_refuse_1(format(
+        PERFORM dibs_refuse(format(
             'the arguments must be a JSON object with the names of the parameters, not %s.',
             coalesce('a JSON ' || jsonb_typeof(arguments), 'NULL')));
     ELSIF length(body) > 134217728 THEN
-        PERFORM dibs_refuse_1('the arguments have over 128 MiB. Store large data elsewhere and pass a reference.');
+        PERFORM dibs_refuse('the arguments have over 128 MiB. Store large data elsewhere and pass a reference.');
     ELSIF options NOT IN ('{}', 'null') THEN
-        PERFORM dibs_check_options_1(options);
+        PERFORM dibs_check_options(options);
     END IF;
 
     SELECT known.entry INTO entry FROM dibs_tasks AS known WHERE known.namespace = prefix AND known.name = task;
     IF NOT FOUND THEN
         entry := '{}';
-        PERFORM dibs_check_name_1('task', task), dibs_warn_1(format(
+        PERFORM dibs_check_name('task', task), dibs_warn_first(format(
             'no worker has registered the task %s, so its job gets the default options. Check the name and the '
             'namespace, or start a worker.', to_json(task)));
     END IF;
@@ -50,7 +50,7 @@ BEGIN
             WHERE named = queue OR right(named, 1) = '*' AND starts_with(left(queue, -1), left(named, -1))
         ) THEN
             entry := (entry - 'limit_parts') #- '{selection,limit}';
-            PERFORM dibs_warn_2(format(
+            PERFORM dibs_warn(format(
                 'this call of the task %s gets its limits and order only from a worker of its queue, because none '
                 'has registered the task. Check the queue, or start its worker.', to_json(task)));
         END IF;
@@ -63,7 +63,7 @@ BEGIN
         headers := headers || '{"dibs-checkpoint": "{}"}';
     END IF;
     IF entry ? 'selection' THEN
-        headers := dibs_add_keys_and_tags_1(left(prefix, -1), task, entry, arguments, headers);
+        headers := dibs_add_keys_and_tags(left(prefix, -1), task, entry, arguments, headers);
         keys := headers->'dibs-keys';
     END IF;
     IF keys ? 'debounce' THEN  -- as `start_debounce` in model/merging.py
@@ -75,7 +75,7 @@ BEGIN
         due := 32503680000000 + coalesce(due, 0);
     END IF;
 
-    IF options->>'id' IS NOT NULL AND dibs_is_taken_1(job_id) THEN
+    IF options->>'id' IS NOT NULL AND dibs_is_taken(job_id) THEN
         RETURN NULL;
     END IF;
     is_apart := length(body) > 16384 AND NOT entry ? 'is_private';
@@ -89,7 +89,7 @@ BEGIN
     END IF;
     INSERT INTO dibs_states (seq, queue, priority, lane, keep, state, due)
     VALUES (
-        made, queue, priority, dibs_lane_1(priority), coalesce(entry->>'keep', '86400')::numeric * 1000,
+        made, queue, priority, dibs_lane(priority), coalesce(entry->>'keep', '86400')::numeric * 1000,
         CASE WHEN due > now_ms THEN 1 ELSE 0 END, due);
     IF is_apart THEN
         INSERT INTO dibs_bodies (job, body) VALUES (job_id, body);
@@ -106,9 +106,9 @@ BEGIN
         SELECT job_id, key, convert_to(value, 'UTF8') FROM jsonb_each_text(headers->'dibs-tags');
     END IF;
     IF options->'notify' IS DISTINCT FROM 'false' THEN
-        -- A queue that dibs_wake_2 has listed needs no new count of locks.
+        -- A queue that dibs_wake has listed needs no new count of locks.
         ignored := CASE WHEN queue = ANY (nullif(current_setting('dibs.woken', true), '')::text[])
-                        THEN dibs_wake_1(queue) ELSE dibs_wake_2(queue) END;
+                        THEN dibs_wake_uncounted(queue) ELSE dibs_wake(queue) END;
     END IF;
     RETURN job_id;
 END $$;

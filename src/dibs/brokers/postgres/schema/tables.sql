@@ -2,35 +2,35 @@
 
 -- Every queue that was ever named, so that an empty one is listed too.
 CREATE TABLE dibs_queues (
-    name   text COLLATE "C" PRIMARY KEY,
-    paused integer NOT NULL DEFAULT 0  -- 1: nothing of it is started
+    name      text COLLATE "C" PRIMARY KEY,
+    is_paused integer NOT NULL  -- 1: nothing of it is started
 );
 
 -- The paused tasks.
 CREATE TABLE dibs_pauses (
     namespace text COLLATE "C" NOT NULL,
-    task      text COLLATE "C" NOT NULL,
+    name      text COLLATE "C" NOT NULL,
     since     bigint NOT NULL,
     until     bigint,  -- NULL: until it is resumed
-    PRIMARY KEY (namespace, task)
+    PRIMARY KEY (namespace, name)
 );
 
 -- The apps that declared a queue whose name does not show its namespace.
 CREATE TABLE dibs_owners (
-    queue     text COLLATE "C" NOT NULL,
-    namespace text COLLATE "C" NOT NULL,
-    PRIMARY KEY (queue, namespace)
+    queue text COLLATE "C" NOT NULL,
+    owner text COLLATE "C" NOT NULL,  -- a namespace
+    PRIMARY KEY (queue, owner)
 );
 
 -- The actions of operators.
 CREATE TABLE dibs_audit (
     namespace text COLLATE "C" NOT NULL,
-    acted     bigint NOT NULL,
+    acted_at  bigint NOT NULL,
     id        text COLLATE "C" NOT NULL,
     record    text NOT NULL,  -- JSON
-    PRIMARY KEY (namespace, acted, id)
+    PRIMARY KEY (namespace, acted_at, id)
 );
-CREATE INDEX dibs_audit_in_order ON dibs_audit (acted, id);
+CREATE INDEX dibs_audit_in_order ON dibs_audit (acted_at, id);
 
 -- The earlier runs of jobs. The last run is in dibs_jobs.
 CREATE TABLE dibs_runs (

@@ -5,7 +5,7 @@
 
 -- Stores jobs at the end of their queues, or none of them, and returns the ids that are taken. enqueueing.py has the
 -- format. It reads no table, so SERIALIZABLE callers do not conflict.
-CREATE FUNCTION dibs_insert_1(batch jsonb) RETURNS text[] LANGUAGE plpgsql
+CREATE FUNCTION dibs_insert(batch jsonb) RETURNS text[] LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
 DECLARE
@@ -37,14 +37,14 @@ BEGIN
         RETURN ARRAY(SELECT job->>0 FROM jsonb_array_elements(jobs) AS job EXCEPT SELECT unnest(ids));
     END IF;
     INSERT INTO dibs_states (seq, queue, priority, lane, keep, state, due, started, ended, worker, reason, death_error)
-    SELECT seq, job->>3, (job->4)::integer, dibs_lane_1((job->4)::integer), (job->5)::bigint,
+    SELECT seq, job->>3, (job->4)::integer, dibs_lane((job->4)::integer), (job->5)::bigint,
            coalesce((job->8)::smallint, 0), (job->>9)::bigint, (job->>19)::bigint, (job->>20)::bigint, job->>21,
            job->>22, job->>23
     FROM ROWS FROM (unnest(seqs), jsonb_array_elements(jobs)) AS made (seq, job);
     IF batch->'gated' IS NOT NULL THEN
-        PERFORM dibs_arrive_1(array_agg(seqs[place::integer + 1]), array_agg(jobs->place::integer->>3))
+        PERFORM dibs_arrive(array_agg(seqs[place::integer + 1]), array_agg(jobs->place::integer->>3))
         FROM jsonb_array_elements(batch->'gated') AS place;
-        PERFORM dibs_arrive_in_order_1(
+        PERFORM dibs_arrive_in_order(
             array_agg(one->>1), array_agg(seqs[(one->0)::integer + 1]), array_agg(ids[(one->0)::integer + 1]))
         FROM jsonb_array_elements(batch->'ordered') AS one HAVING count(*) > 0;
     END IF;
@@ -52,20 +52,20 @@ BEGIN
 END $$;
 
 -- The same for a client that does not wait for the answer.
-CREATE FUNCTION dibs_insert_or_fail_1(batch jsonb) RETURNS void LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_insert_or_fail(batch jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    IF dibs_insert_1(batch) IS NOT NULL THEN
+    IF dibs_insert(batch) IS NOT NULL THEN
         RAISE unique_violation USING MESSAGE = 'a job id is taken';
     END IF;
 END $$;
 
 -- The same at a stricter level than READ COMMITTED, where an id that is newer than the snapshot causes an error.
-CREATE FUNCTION dibs_insert_in_snapshot_1(batch jsonb) RETURNS text[] LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_insert_in_snapshot(batch jsonb) RETURNS text[] LANGUAGE plpgsql AS $$
 DECLARE
     wanted text;
     taken text[];
 BEGIN
-    RETURN dibs_insert_1(batch);
+    RETURN dibs_insert(batch);
 EXCEPTION WHEN serialization_failure THEN
     FOR wanted IN SELECT job->>0 FROM jsonb_array_elements(batch->'jobs') AS job LOOP
         BEGIN
@@ -83,22 +83,22 @@ EXCEPTION WHEN serialization_failure THEN
 END $$;
 
 -- Enqueues jobs with everything that belongs to them. It takes and returns JSON as text, which every driver can do.
--- A refusal is an answer and not an error, so the caller's transaction can continue. With dibs_wake_2, any number of
+-- A refusal is an answer and not an error, so the caller's transaction can continue. With dibs_wake, any number of
 -- queues takes few locks.
-CREATE FUNCTION dibs_enqueue_2(request text) RETURNS text LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_enqueue_batch(request text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
     batch jsonb := request;
     head jsonb := batch->'jobs'->0;
     made bigint;
     taken text[];
 BEGIN
-    IF batch->>'installation' <> dibs_installation_1() THEN
+    IF batch->>'installation' <> dibs_installation() THEN
         RETURN '{"is_elsewhere": true}';
     END IF;
     IF batch ? 'flows' THEN
-        taken := dibs_insert_flows_1(batch);
+        taken := dibs_insert_flows(batch);
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
-        taken := dibs_insert_in_snapshot_1(batch);
+        taken := dibs_insert_in_snapshot(batch);
     ELSIF jsonb_array_length(batch->'jobs') = 1 AND jsonb_array_length(head) = 8 THEN
         -- One plain job is the most common call. Simple statements take a quarter off the server's time for it.
         INSERT INTO dibs_calls (id, enqueued, body, task, content_type)
@@ -106,18 +106,19 @@ BEGIN
         ON CONFLICT (id) DO NOTHING RETURNING seq INTO made;
         IF FOUND THEN
             INSERT INTO dibs_states (seq, queue, priority, lane, keep, state)
-            VALUES (made, head->>3, (head->4)::integer, dibs_lane_1((head->4)::integer), (head->5)::bigint, 0);
+            VALUES (made, head->>3, (head->4)::integer, dibs_lane((head->4)::integer), (head->5)::bigint, 0);
         ELSE
             taken := ARRAY[head->>0];
         END IF;
     ELSE
-        taken := dibs_insert_1(batch);  -- without a subtransaction: over 64 of them slow the whole server down
+        taken := dibs_insert(batch);  -- without a subtransaction: over 64 of them slow the whole server down
     END IF;
     IF taken IS NOT NULL THEN
         RETURN jsonb_build_object('taken', taken);
     END IF;
     IF batch->'queues' IS NOT NULL THEN
-        INSERT INTO dibs_queues (name) SELECT jsonb_array_elements_text(batch->'queues') ON CONFLICT DO NOTHING;
+        INSERT INTO dibs_queues (name, is_paused) SELECT jsonb_array_elements_text(batch->'queues'), 0
+        ON CONFLICT DO NOTHING;
     END IF;
     IF batch->'bodies' IS NOT NULL THEN
         INSERT INTO dibs_bodies (job, body)
@@ -127,23 +128,23 @@ BEGIN
         INSERT INTO dibs_tags (job, name, text)
         SELECT tag->>0, tag->>1, decode(tag->>2, 'base64') FROM jsonb_array_elements(batch->'tags') AS tag;
     END IF;
-    PERFORM dibs_wake_2(queue) FROM jsonb_array_elements_text(batch->'wake') AS queue;
+    PERFORM dibs_wake(queue) FROM jsonb_array_elements_text(batch->'wake') AS queue;
     RETURN '{}';
 END $$;
 
 -- While any old snapshot exists, the indexes keep the entries of jobs that have moved on. A bookmark lets a worker
 -- start behind them. It has the first ready job of each lane and the first due time, as one snapshot saw them.
-CREATE TYPE dibs_head_1 AS (lane smallint, xid xid8, seq bigint);
-CREATE TYPE dibs_bookmark_1 AS (
+CREATE TYPE dibs_head AS (lane smallint, xid xid8, seq bigint);
+CREATE TYPE dibs_bookmark AS (
     seen  pg_snapshot,
     own   xid8,           -- the transaction that looked, if it had written; a snapshot does not list it
     due   bigint,         -- the year 3000 if no job is delayed
-    heads dibs_head_1[]   -- the best lane first
+    heads dibs_head[]   -- the best lane first
 );
 
 -- Returns a queue's new bookmark. A job can appear before the old one only through a transaction that was open then,
 -- so the search steps back to the oldest of those that has ended since.
-CREATE FUNCTION dibs_look_1(of_queue text, mark dibs_bookmark_1) RETURNS dibs_bookmark_1 LANGUAGE plpgsql STABLE AS $$
+CREATE FUNCTION dibs_look(of_queue text, mark dibs_bookmark) RETURNS dibs_bookmark LANGUAGE plpgsql STABLE AS $$
 DECLARE
     seen pg_snapshot := pg_current_snapshot();
     own xid8 := pg_current_xact_id_if_assigned();
@@ -151,7 +152,7 @@ DECLARE
     first_due bigint := -9223372036854775807;
     xids xid8[] := '{}';
     seqs bigint[] := '{}';
-    head dibs_head_1;
+    head dibs_head;
 BEGIN
     -- A bookmark is void if its transaction was rolled back, or if it comes from a server that was ahead of this one.
     IF pg_snapshot_xmax(mark.seen) <= pg_snapshot_xmax(seen) AND (CASE
@@ -174,7 +175,7 @@ BEGIN
             SELECT due FROM dibs_states WHERE state = 1 AND queue = of_queue AND due >= first_due AND due < 32503680000000
             ORDER BY due LIMIT 1), 32503680000000),
         ARRAY(
-            SELECT (lane, xid, seq)::dibs_head_1 FROM generate_series(19, 0, -1) AS wanted, LATERAL (
+            SELECT (lane, xid, seq)::dibs_head FROM generate_series(19, 0, -1) AS wanted, LATERAL (
                 SELECT lane, xid, seq FROM dibs_states
                 WHERE state = 0 AND queue = of_queue AND lane = wanted
                     AND (xid, seq) >= (coalesce(xids[wanted], since), coalesce(seqs[wanted], 0))
@@ -184,17 +185,17 @@ BEGIN
 END $$;
 
 -- Looks into those of these queues that are not paused.
-CREATE FUNCTION dibs_peek_1(queues text[], marks text[])
+CREATE FUNCTION dibs_peek(queues text[], marks text[])
 RETURNS TABLE (queue text, has_ready boolean, due bigint, bookmark text) LANGUAGE plpgsql STABLE ROWS 1
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
 DECLARE
-    mark dibs_bookmark_1;
+    mark dibs_bookmark;
 BEGIN
     FOR place IN 1 .. cardinality(queues) LOOP
         queue := queues[place];
-        CONTINUE WHEN EXISTS (SELECT FROM dibs_queues WHERE name = queue AND paused = 1);
-        mark := dibs_look_1(queue, marks[place]::dibs_bookmark_1);
+        CONTINUE WHEN EXISTS (SELECT FROM dibs_queues WHERE name = queue AND is_paused = 1);
+        mark := dibs_look(queue, marks[place]::dibs_bookmark);
         has_ready := cardinality(mark.heads) > 0;
         due := nullif(mark.due, 32503680000000);
         bookmark := mark;
@@ -204,7 +205,7 @@ END $$;
 
 -- Checks that all these jobs are held, or returns false and changes nothing. Each seq may come once. A job's new state
 -- is 4 or 5, or 0 to delete it, or NULL if the caller changes the job afterwards. `sums` has nine counters per queue.
-CREATE FUNCTION dibs_settle_1(
+CREATE FUNCTION dibs_settle(
     seqs bigint[], receipts bigint[], states smallint[], starts bigint[], ends bigint[], notes text[], results bytea[],
     worker_name text, this_minute bigint, queues text[], sums bigint[]
 ) RETURNS boolean LANGUAGE plpgsql
@@ -256,7 +257,7 @@ BEGIN
 END $$;
 
 -- The same for one job that is done and kept, which is how most jobs end unless they are very short.
-CREATE FUNCTION dibs_finish_1(
+CREATE FUNCTION dibs_finish(
     run_start bigint, run_end bigint, worker_name text, its_note text, its_result bytea, its_seq bigint,
     its_receipt bigint, this_minute bigint, run_count bigint, ran_ms bigint, wait_count bigint, waited_ms bigint
 ) RETURNS boolean LANGUAGE plpgsql
@@ -283,7 +284,7 @@ END $$;
 
 -- Keeps these jobs in their states until the transaction ends, and returns the ids that exist. It never waits while it
 -- holds a row, because a settle locks rows in another order.
-CREATE FUNCTION dibs_lock_jobs_1(ids text[]) RETURNS text[] LANGUAGE plpgsql
+CREATE FUNCTION dibs_lock_jobs(ids text[]) RETURNS text[] LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
 DECLARE
@@ -310,7 +311,7 @@ END $$;
 
 -- Deletes at most `most` jobs in one state whose time has run out between `first` and `cutoff`. Returns their ids, and
 -- the latest of those times.
-CREATE FUNCTION dibs_prune_1(of_state integer, first bigint, cutoff bigint, most integer, OUT ids text[], OUT last bigint)
+CREATE FUNCTION dibs_prune(of_state integer, first bigint, cutoff bigint, most integer, OUT ids text[], OUT last bigint)
 LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
@@ -322,11 +323,11 @@ BEGIN
         RETURNING seq, ended + keep AS time),
     calls AS (DELETE FROM dibs_calls WHERE seq = ANY (ARRAY(SELECT seq FROM gone)) RETURNING id)
     SELECT ARRAY(SELECT id FROM calls), (SELECT max(time) FROM gone) INTO ids, last;
-    PERFORM dibs_forget_1(ids);
+    PERFORM dibs_forget(ids);
 END $$;
 
 -- Deletes the rows that belong to these deleted jobs.
-CREATE FUNCTION dibs_forget_1(ids text[]) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_forget(ids text[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_memoize = off SET jit = off AS $$
 BEGIN

@@ -9,7 +9,7 @@ CREATE TABLE dibs_turns (
 ) WITH (vacuum_truncate = off);
 
 -- The fields of `Span` for each value, in order.
-CREATE FUNCTION dibs_spans_1(queues text[], ranks integer[], fairs text[])
+CREATE FUNCTION dibs_spans(queues text[], ranks integer[], fairs text[])
 RETURNS TABLE (turn_now bigint, first_turn bigint, last_turn bigint) LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -24,7 +24,7 @@ BEGIN
 END $$;
 
 -- The lowest turn in the lines of each key, in order.
-CREATE FUNCTION dibs_fronts_1(queues text[], ranks integer[], keys text[]) RETURNS SETOF bigint LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_fronts(queues text[], ranks integer[], keys text[]) RETURNS SETOF bigint LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
@@ -37,14 +37,15 @@ BEGIN
     FROM unnest(queues, ranks, keys) AS given (q, r, key);
 END $$;
 
-CREATE FUNCTION dibs_turns_of_1(seqs bigint[]) RETURNS SETOF dibs_waiting LANGUAGE plpgsql STABLE
+CREATE FUNCTION dibs_turns_of(seqs bigint[]) RETURNS SETOF dibs_place LANGUAGE plpgsql STABLE
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
-    RETURN QUERY SELECT * FROM dibs_waiting WHERE place = ANY (seqs) AND num_nulls(turn) = 0;
+    RETURN QUERY SELECT place, not_before, turn, rank, of_queue, fair FROM dibs_waiting
+    WHERE place = ANY (seqs) AND num_nulls(turn) = 0;
 END $$;
 
-CREATE FUNCTION dibs_assign_turns_1(turns bigint[], seqs bigint[], queues text[]) RETURNS void LANGUAGE plpgsql
+CREATE FUNCTION dibs_assign_turns(turns bigint[], seqs bigint[], queues text[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
 BEGIN
@@ -55,7 +56,7 @@ BEGIN
 END $$;
 
 -- Skips a clock that another claim is changing. The next claim makes up for it.
-CREATE FUNCTION dibs_advance_turns_1(q text, of_rank integer, new_clock bigint, new_shared bigint) RETURNS void
+CREATE FUNCTION dibs_advance_turns(q text, of_rank integer, new_clock bigint, new_shared bigint) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
     IF pg_try_advisory_xact_lock('dibs_turns'::regclass::integer, hashtext(q) # of_rank) THEN

@@ -54,14 +54,14 @@ SELECT count(*) FROM (
 # Served by dibs_flows_over and dibs_pictures_due.
 _LEFTOVERS = f"""
 SELECT (SELECT 1 FROM dibs_flows WHERE unfinished = 0 AND stalled = 0 AND changed <= ? ORDER BY changed LIMIT 1),
-       dibs_has_idle_paces_1(?), {ANY_FLOW}, {pruner.ANY_PICTURE}
+       dibs_has_idle_rates(?), {ANY_FLOW}, {pruner.ANY_PICTURE}
 """  # noqa: S608
 _LISTED = "ARRAY(SELECT json_array_elements_text(CAST(? AS json)))"
 
 
 def _reading_keys(statement: str, jobs: str) -> str:
     """Make a statement read its jobs' keys from `jobs` instead of the view."""
-    return swap(swap(statement, "dibs_jobs", jobs), HEADER, "dibs_keys_1(headers)")
+    return swap(swap(statement, "dibs_jobs", jobs), HEADER, "dibs_keys(headers)")
 
 
 REPLACED = {
@@ -74,8 +74,8 @@ REPLACED = {
     covers.TAKING_CALLS: swap(covers.TAKING_CALLS, "dibs_jobs", _JOB_OF_COVER),
     **{each: swap(each, "dibs_steps", _STEP_OF_COVER) for each in (covers.COUNT, report.COVERING)},
     report.AHEAD: _AHEAD,
-    order_table.FIRSTS: f"SELECT * FROM dibs_firsts_1({_LISTED})",  # noqa: S608
-    rate_table.READ: f"SELECT {rate_table.COLUMNS} FROM dibs_paces_1({_LISTED})",  # noqa: S608
+    order_table.FIRSTS: f"SELECT * FROM dibs_firsts({_LISTED})",  # noqa: S608
+    rate_table.READ: f"SELECT {rate_table.COLUMNS} FROM dibs_read_rates({_LISTED})",  # noqa: S608
     pruner.LEFTOVERS: _LEFTOVERS,
     merges.RESOLVE: _RESOLVE,
     scheduler.JOIN: _JOIN,

@@ -54,7 +54,7 @@ WHERE task IN (SELECT value FROM json_each(:tasks))
 
 _UNLISTED = swap(queue_list.UNLISTED, "dibs_jobs", "dibs_states")
 _EVERY_QUEUE = f"""
-FROM (SELECT name, paused FROM dibs_queues UNION ALL SELECT name, 0 FROM ({_UNLISTED}) AS unlisted) AS every_queue
+FROM (SELECT name, is_paused FROM dibs_queues UNION ALL SELECT name, 0 FROM ({_UNLISTED}) AS unlisted) AS every_queue
 """
 _SEARCHES = queue_stats.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
 

@@ -25,11 +25,7 @@ _PAGES = swap(swap(swap(journal.PAGES, journal.WANTED, _WANTED), journal.JOB, _J
 
 REPLACED = {
     journal.PAGES: _PAGES,
-    journal.NEXT_JOBS: swap(journal.NEXT_JOBS, "dibs_jobs", "dibs_calls"),
     journal.STEPS: swap(journal.STEPS, journal.BY_KEY, "dibs_journal"),
     journal.DELETE: swap(journal.DELETE, journal.BY_KEY, "dibs_journal"),
-    **{
-        shared: swap(swap(shared, journal.BY_KEY, "dibs_journal"), "dibs_jobs", "dibs_calls")
-        for shared in (journal.DELETE_VOID, journal.DELETE_ORPHANS)
-    },
+    journal.DELETE_VOID: swap(swap(journal.DELETE_VOID, journal.BY_KEY, "dibs_journal"), "dibs_jobs", "dibs_calls"),
 }

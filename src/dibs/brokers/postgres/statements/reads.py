@@ -108,7 +108,7 @@ _UNFINISHED_JOBS = """dibs_states AS own, LATERAL (
            properties, error, body
     FROM dibs_calls WHERE seq = own.seq LIMIT 1) AS call"""
 # A call from a caller's transaction has no `keys` until a worker has merged it.
-_KEYS = """coalesce(keys, CASE WHEN headers LIKE '%"dibs-keys"%' THEN dibs_keys_1(headers) END)"""
+_KEYS = """coalesce(keys, CASE WHEN headers LIKE '%"dibs-keys"%' THEN dibs_keys(headers) END)"""
 
 
 def _by_state(statement: str) -> str:

@@ -27,10 +27,10 @@ _CHECKS_PER_SNAPSHOT = 256
 #: A snapshot includes the rate states of the last claim's keys, if there were at most so many.
 _FEW_RATED = 8
 
-_TAKE = "SELECT dibs_look_at_gate_2(?, ?, ?, ?, ?, ?)"
-_PAGE = "SELECT CAST(dibs_line_1(?, ?, ?, ?, ?, ?) AS text)"
-_WOKEN = "SELECT CAST(dibs_woken_lines_1(?, ?, ?, ?, ?, ?) AS text)"
-_NEWS = f"SELECT CAST(dibs_holders_1(?, '{{}}') AS text), {limit_terms.HAS_PAUSES}, {limit_terms.HAS_COVERS}"
+_TAKE = "SELECT dibs_look_at_gate(?, ?, ?, ?, ?, ?)"
+_PAGE = "SELECT CAST(dibs_line(?, ?, ?, ?, ?, ?) AS text)"
+_WOKEN = "SELECT CAST(dibs_woken_lines(?, ?, ?, ?, ?, ?) AS text)"
+_NEWS = f"SELECT CAST(dibs_read_holders(?, '{{}}') AS text), {limit_terms.HAS_PAUSES}, {limit_terms.HAS_COVERS}"
 #: The statements that a worker prepares.
 FREQUENT = _TAKE, _NEWS, known_terms.READ, rate_table.READ
 
@@ -72,7 +72,7 @@ class QueueSnapshot(msgspec.Struct, array_like=True):
 
 
 class GateSnapshot(msgspec.Struct, array_like=True):
-    """The result of `dibs_look_at_gate_2`."""
+    """The result of `dibs_look_at_gate`."""
 
     #: None if the transaction has written. It may write more under the same xid or roll back, so it sets no bookmark.
     snapshot: str | None
@@ -121,11 +121,11 @@ class GateSnapshots:
         self.numbers = limit_terms.Numbers()
 
     def seen(self, queue: str) -> str | None:
-        """Return the server's snapshot for `dibs_gate_news_1`."""
+        """Return the server's snapshot for `dibs_gate_news`."""
         return mark.snapshot if (mark := self._bookmarks.get(queue)) else None
 
     def has_parked(self, queue: str, has_news: bool) -> bool:
-        """Tell whether a queue needs a snapshot, given the result of `dibs_gate_news_1`."""
+        """Tell whether a queue needs a snapshot, given the result of `dibs_gate_news`."""
         self._checks[queue] = checks = self._checks.get(queue, 0) + 1
         return has_news or self.had_parked(queue) or checks >= _CHECKS_PER_SNAPSHOT
 
@@ -223,7 +223,7 @@ class GateSnapshots:
         return msgspec.json.decode(connection.execute(_WOKEN, values).fetchone()[0], type=_Woken)
 
     def limits_of(self, seqs: Collection[int]) -> dict[int, list[tuple[str, str, int]]]:
-        """Return the value of `dibs_limit_3` that each unique or limited job among these had in its line."""
+        """Return the value of `dibs_limit` that each unique or limited job among these had in its line."""
         found = ((seq, decode_keys(self._keys.get(seq))) for seq in seqs)
         return {
             seq: [(each.limit, each.by, each.cost) for each in (keys, *keys.more)]

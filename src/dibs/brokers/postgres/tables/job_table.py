@@ -62,25 +62,25 @@ _FLOW_LOCKS, ALL_FLOWS = range(128, 256), 2
 _LOCK = "SELECT pg_advisory_xact_lock('dibs_meta'::regclass::oid::int, key) FROM unnest(CAST(? AS integer[])) AS key"
 _TRY_LOCK = "SELECT pg_try_advisory_xact_lock('dibs_meta'::regclass::oid::int, ?)"
 _SHARE_LOCK = "SELECT pg_advisory_xact_lock_shared('dibs_meta'::regclass::oid::int, ?)"
-_LOCK_JOBS = "SELECT dibs_lock_jobs_1(?)"
+_LOCK_JOBS = "SELECT dibs_lock_jobs(?)"
 _TAKEN = "SELECT id FROM dibs_calls WHERE id = ANY(?)"
-_INSERT = "SELECT dibs_insert_or_fail_1(?)"
+_INSERT = "SELECT dibs_insert_or_fail(?)"
 # An existing body belongs to the same job, which is being retried.
 _INSERT_BODY = (
     "INSERT INTO dibs_bodies (job, body) VALUES (?, ?) ON CONFLICT (job) DO UPDATE SET body = excluded.body"
 )
 # The last column is true if no earlier transaction is still writing, in any database of the server.
 _PEEK = f"""
-SELECT queue, has_ready, due, bookmark, dibs_gate_news_1(queue, (CAST(?3 AS text[]))[array_position(?1, queue)]),
+SELECT queue, has_ready, due, bookmark, dibs_gate_news(queue, (CAST(?3 AS text[]))[array_position(?1, queue)]),
        {pause_table.ANY}, age(CAST(pg_snapshot_xmin(pg_current_snapshot()) AS xid)) <= 0
-FROM dibs_peek_1(?1, ?2)
+FROM dibs_peek(?1, ?2)
 """
-_CLAIM = "SELECT * FROM dibs_claim_3(?, ?, ?, ?, ?, ?)"
-_CLAIM_MANY = "SELECT * FROM dibs_claim_2(?, ?, ?, ?, ?, 1, ?)"
-_TAKE_PENDING = f"SELECT * FROM dibs_take_pending_1(?, '{{{STALLED}, {PENDING}}}')"
-_SETTLE = "SELECT dibs_settle_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-_SETTLE_MANY = "SELECT dibs_settle_2(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
-_FINISH = "SELECT dibs_finish_1(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_CLAIM = "SELECT * FROM dibs_claim(?, ?, ?, ?, ?, ?)"
+_CLAIM_MANY = "SELECT * FROM dibs_claim_many(?, ?, ?, ?, ?, 1, ?)"
+_TAKE_PENDING = f"SELECT * FROM dibs_take_pending(?, '{{{STALLED}, {PENDING}}}')"
+_SETTLE = "SELECT dibs_settle(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_SETTLE_MANY = "SELECT dibs_settle_many(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_FINISH = "SELECT dibs_finish(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 
 # Served by the primary keys.
 _RESTART = "UPDATE dibs_states SET started = ? WHERE seq = ? AND receipt = ?"
@@ -113,14 +113,14 @@ _EMPTY = f"UPDATE dibs_calls SET {_ERASED} WHERE seq = ANY(?)"
 _DROP_BODIES = "DELETE FROM dibs_bodies WHERE job = ANY(?)"
 
 #: The lane of the jobs that were given back comes before the others of their priority.
-_GIVEN_BACK = "receipt = NULL, lane = dibs_lane_1(priority) | 1, xid = pg_current_xact_id()"
+_GIVEN_BACK = "receipt = NULL, lane = dibs_lane(priority) | 1, xid = pg_current_xact_id()"
 _ID_AND_QUEUE = "(SELECT id FROM dibs_calls AS call WHERE call.seq = job.seq), queue"
 # The first parameter has the bookmarks. A job with keys is parked next, so it leaves its lane.
 _IN_ORDER = f"""
 WITH job AS ({{}} RETURNING seq, queue, lane, keys),
 lanes AS (SELECT queue, lane, min(seq) AS first FROM job WHERE keys IS NULL GROUP BY queue, lane)
 SELECT {_ID_AND_QUEUE} FROM job
-WHERE (SELECT count(dibs_sort_requeued_1(queue, lane, first, CAST(?1 AS jsonb) ->> queue)) FROM lanes) >= 0
+WHERE (SELECT count(dibs_sort_requeued(queue, lane, first, CAST(?1 AS jsonb) ->> queue)) FROM lanes) >= 0
 """
 _REQUEUE = _IN_ORDER.format(f"""
 UPDATE dibs_states SET state = {READY}, started = NULL, returns = returns + ?4, {_GIVEN_BACK}
@@ -178,7 +178,7 @@ WHERE seq = ANY(ARRAY(
     SELECT (SELECT seq FROM dibs_calls WHERE id = wanted)
     FROM json_array_elements_text(CAST(:ids AS json)) AS wanted))
     AND (coalesce(due, 0) < {PARKED} OR keys IS NOT NULL OR (
-        SELECT CAST(dibs_keys_1(headers) AS json) -> 'unique' IS NULL AND job.due < {STALLED}
+        SELECT CAST(dibs_keys(headers) AS json) -> 'unique' IS NULL AND job.due < {STALLED}
         FROM dibs_calls AS call WHERE call.seq = job.seq))
     AND {{}}
 RETURNING (SELECT id FROM dibs_calls AS call WHERE call.seq = job.seq), queue
@@ -190,11 +190,11 @@ UPDATE dibs_calls SET headers = (CAST(?2 AS text[]))[array_position(CAST(?1 AS b
     properties = (CAST(?3 AS text[]))[array_position(?1, seq)]
 WHERE seq = ANY(CAST(?1 AS bigint[]))
 """
-# With a `last_call`, a claim that chose the job under its old limit does not get it. See dibs_hold_parked_3.
+# With a `last_call`, a claim that chose the job under its old limit does not get it. See dibs_hold_parked.
 _UNPARK = """
 UPDATE dibs_states AS own SET state = (CAST(?2 AS smallint[]))[array_position(CAST(?1 AS bigint[]), seq)],
     due = (CAST(?3 AS bigint[]))[array_position(?1, seq)], receipt = NULL, keys = NULL, unique_key = NULL,
-    last_call = (SELECT job.last_call FROM dibs_gated_jobs_1(ARRAY[own.seq]) AS job), xid = pg_current_xact_id()
+    last_call = (SELECT job.last_call FROM dibs_gated_jobs(ARRAY[own.seq]) AS job), xid = pg_current_xact_id()
 WHERE seq = ANY(CAST(?1 AS bigint[]))
 """
 
@@ -204,7 +204,7 @@ WITH call AS (
     UPDATE dibs_calls SET seq = DEFAULT, expires = NULL, attempt = 1, crashes = 0, suspect = 0, unknown_since = NULL,
         error = NULL
     WHERE seq = (SELECT seq FROM dibs_states WHERE seq = ?2 AND +state = {DEAD} FOR UPDATE) RETURNING seq, id)
-UPDATE dibs_states AS job SET seq = call.seq, state = {READY}, lane = dibs_lane_1(priority),
+UPDATE dibs_states AS job SET seq = call.seq, state = {READY}, lane = dibs_lane(priority),
     xid = pg_current_xact_id(), returns = 0, last_call = 0, due = ?1, started = NULL, ended = NULL, worker = NULL,
     reason = NULL, death_error = NULL, error_group = NULL
 FROM call WHERE job.seq = ?2 RETURNING id
@@ -230,9 +230,9 @@ _DELETE_MOVED = _DELETE.format(_IS_MOVING)
 _FORGETTABLE = """
 SELECT 1 FROM dibs_finished WHERE state = ? AND ended + keep >= ? AND ended + keep < ? ORDER BY ended + keep LIMIT 1
 """
-_PRUNE = "SELECT cardinality(ids), last, dibs_forget_journals_1(ids) IS NULL FROM dibs_prune_1(?, ?, ?, ?)"
-_FORGET = "SELECT dibs_forget_1(?1), dibs_forget_journals_1(?1)"
-_APPEND = "SELECT dibs_append_1(?, ?, ?, ?)"
+_PRUNE = "SELECT cardinality(ids), last, dibs_forget_journals(ids) IS NULL FROM dibs_prune(?, ?, ?, ?)"
+_FORGET = "SELECT dibs_forget(?1), dibs_forget_journals(?1)"
+_APPEND = "SELECT dibs_append(?, ?, ?, ?)"
 #: A statement gets no further entry of a journal once it has so many bytes.
 _APPEND_BYTES = 8 * 1024 * 1024
 #: A worker sends these all the time.

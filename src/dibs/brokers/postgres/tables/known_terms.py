@@ -16,7 +16,8 @@ SELECT stamp, CASE WHEN stamp <> ?2 THEN CAST(to_json(ARRAY(
 FROM encode(sha256(record_send(ROW(
     CAST(?1 AS text), {limit_terms.HAS_PAUSES}, {limit_terms.HAS_COVERS}, ARRAY(SELECT id FROM dibs_workers),
     ARRAY(SELECT xmin FROM dibs_limits WHERE namespace = ?1), ARRAY(SELECT xmin FROM dibs_holds WHERE namespace = ?1),
-    ARRAY(SELECT xmin FROM dibs_terms WHERE namespace = ?1 AND worker = {limit_terms.BY_HAND})))), 'hex') AS stamp
+    ARRAY(SELECT xmin FROM dibs_terms WHERE namespace = ?1 AND declared_by = {limit_terms.BY_HAND})))),
+    'hex') AS stamp
 """
 
 

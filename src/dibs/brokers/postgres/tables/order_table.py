@@ -8,17 +8,17 @@ from dibs.brokers.postgres.tables.gate_snapshot import GateSnapshots
 from dibs.brokers.sql.gate.order_table import First, OrderTable, firsts
 from dibs.brokers.tables.connection import Connection
 
-_JOIN = "SELECT dibs_join_order_1(?, ?, ?)"
-_JOIN_LATE = "SELECT dibs_join_order_late_1(?, ?)"
+_JOIN = "SELECT dibs_join_order(?, ?, ?)"
+_JOIN_LATE = "SELECT dibs_join_order_late(?, ?)"
 # Served by the primary key.
 _PLACE = """
 UPDATE dibs_order SET position = (CAST(?2 AS bigint[]))[array_position(CAST(?1 AS text[]), job)]
 WHERE job = ANY(CAST(?1 AS text[]))
 """
-_LEAVE = "SELECT unnest(dibs_leave_order_1(?))"
-_RELEASE_FIRSTS = "SELECT * FROM dibs_release_1(ARRAY(SELECT first_seq FROM dibs_firsts_1(?) WHERE is_held_back))"
-_RELEASE_ALL = "SELECT dibs_release_all_1(?, ?, ?)"
-_HELD_BACK = "SELECT * FROM dibs_held_back_1(?, ?, ?)"
+_LEAVE = "SELECT unnest(dibs_leave_order(?))"
+_RELEASE_FIRSTS = "SELECT * FROM dibs_release(ARRAY(SELECT first_seq FROM dibs_firsts(?) WHERE is_held_back))"
+_RELEASE_ALL = "SELECT dibs_release_all(?, ?, ?)"
+_HELD_BACK = "SELECT * FROM dibs_held_back(?, ?, ?)"
 
 
 class PostgresOrderTable(OrderTable):

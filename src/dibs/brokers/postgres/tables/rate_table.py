@@ -14,7 +14,7 @@ from dibs.brokers.sql.gate.limit_terms import Numbers
 from dibs.brokers.sql.gate.rate_table import RateTable
 from dibs.brokers.tables.connection import Connection
 
-_AWAIT_KEYS = "SELECT dibs_await_keys_1(?)"
+_AWAIT_KEYS = "SELECT dibs_await_keys(?)"
 # Served by the primary key.
 _STORE = """
 INSERT INTO dibs_rates (limit_key, noted_at, free_at_us, paused_until, idle_at)
@@ -28,10 +28,10 @@ _HOLD_PAUSES = """
 SELECT limit_key FROM unnest(CAST(? AS text[])) AS wanted, LATERAL (
     SELECT limit_key FROM dibs_rates WHERE limit_key = wanted AND +paused_until > 0 FOR KEY SHARE SKIP LOCKED) AS held
 """
-_FORGET = "SELECT dibs_forget_paces_1(?, ?)"
-_PRUNE = "SELECT dibs_prune_paces_1(?, ?)"
-_NEXT_WAKE = "SELECT dibs_next_wake_1(?, ?)"
-_SET_TIMERS = "SELECT dibs_set_timers_1(?, ?, ?)"
+_FORGET = "SELECT dibs_forget_rates(?, ?)"
+_PRUNE = "SELECT dibs_prune_rates(?, ?)"
+_NEXT_WAKE = "SELECT dibs_next_wake(?, ?)"
+_SET_TIMERS = "SELECT dibs_set_timers(?, ?, ?)"
 # Served by dibs_timers_of.
 _WAKE_JOINT = f"""
 UPDATE dibs_timers SET wake = 0, xid = pg_current_xact_id()

@@ -9,11 +9,11 @@ from dibs.brokers.postgres.tables.gate_snapshot import GateSnapshots
 from dibs.brokers.sql.gate.turn_table import FairValue, Span, TurnClock, TurnTable, read_clocks
 from dibs.brokers.tables.connection import Connection
 
-_SPANS = "SELECT * FROM dibs_spans_1(?, ?, ?)"
-_FRONTS = "SELECT * FROM dibs_fronts_1(?, ?, ?)"
-_OF_JOBS = "SELECT place, of_queue, rank, fair, turn FROM dibs_turns_of_1(?)"
-_ASSIGN = "SELECT dibs_assign_turns_1(?, ?, ?)"
-_ADVANCE = "SELECT dibs_advance_turns_1(?, ?, ?, ?)"
+_SPANS = "SELECT * FROM dibs_spans(?, ?, ?)"
+_FRONTS = "SELECT * FROM dibs_fronts(?, ?, ?)"
+_OF_JOBS = "SELECT place, of_queue, rank, fair, turn FROM dibs_turns_of(?)"
+_ASSIGN = "SELECT dibs_assign_turns(?, ?, ?)"
+_ADVANCE = "SELECT dibs_advance_turns(?, ?, ?, ?)"
 
 
 class PostgresTurnTable(TurnTable):

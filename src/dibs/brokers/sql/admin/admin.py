@@ -41,8 +41,8 @@ from dibs.text.spelling import nearest
 
 # Served by the primary key.
 _EXISTS = "SELECT 1 FROM dibs_queues WHERE name = ?"
-_PAUSE = "INSERT INTO dibs_queues (name, paused) VALUES (?, 1) ON CONFLICT (name) DO UPDATE SET paused = 1"
-_RESUME = "UPDATE dibs_queues SET paused = 0 WHERE name = ? AND paused = 1"
+_PAUSE = "INSERT INTO dibs_queues (name, is_paused) VALUES (?, 1) ON CONFLICT (name) DO UPDATE SET is_paused = 1"
+_RESUME = "UPDATE dibs_queues SET is_paused = 0 WHERE name = ? AND is_paused = 1"
 
 # Each count is served by its state's index alone, except for the few running jobs. They go queue by queue, because
 # grouping takes nearly twice as long.
@@ -50,7 +50,7 @@ _COUNT = "(SELECT count(*) FROM dibs_jobs WHERE {} AND queue = name)"
 _READY, _DELAYED = (" + ".join(map(_COUNT.format, WAITING[state])) for state in ("ready", "delayed"))
 _DEAD = _COUNT.format(f"state = {DEAD}")
 _PENDING = _COUNT.format(f"state = {DELAYED} AND due = {PENDING}")
-_ALL_QUEUES = f"SELECT name, paused, {_READY}, {_DELAYED}, {_DEAD}, {_PENDING} FROM dibs_queues"
+_ALL_QUEUES = f"SELECT name, is_paused, {_READY}, {_DELAYED}, {_DEAD}, {_PENDING} FROM dibs_queues"
 _NAMED_QUEUES = f"{_ALL_QUEUES} WHERE name IN (SELECT value FROM json_each(:names))"
 _RUNNING = f"SELECT queue, count(*) FROM dibs_jobs WHERE state = {RUNNING} GROUP BY queue"
 # Served by dibs_running: one worker's receipts are a range.

@@ -1,6 +1,6 @@
 """Deletes finished jobs whose `keep` has passed, finished flows and pictures, and idle rate states, in steps.
 
-The same check finds what is left of large cancels. A rarer one finds the journals of jobs that 0.6.0 has deleted.
+The same check finds what is left of large cancels.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from dibs.brokers.sql.flows.canceller import Canceller
 from dibs.brokers.sql.gate.rate_table import UNUSED_TIMERS
 from dibs.brokers.sql.rows import FLOW_KEEP
 from dibs.brokers.sql.transitions import Transaction
-from dibs.brokers.tables import journal
 
 #: The jobs that one transaction deletes, which takes a few ms, and the seconds between two.
 _AT_ONCE, _EVERY = 500, 1.0
@@ -22,8 +21,6 @@ _AT_ONCE, _EVERY = 500, 1.0
 _MOST_TIMES = 8
 #: An idle worker with more to delete rests this many times as long as the last transaction took.
 _REST = 4
-#: Seconds between two steps of the search for journals without a job, and between two searches.
-_SWEEP_STEP, _SWEEP_EVERY = 10.0, 600.0
 
 # Served by dibs_flows_over, dibs_rates_idle, dibs_timers_wake and dibs_pictures_due.
 ANY_PICTURE = "(SELECT 1 FROM dibs_pictures WHERE due <= ?2 ORDER BY due LIMIT 1)"
@@ -46,8 +43,6 @@ class Pruner:
         self._is_behind = False
         #: The jobs that were settled since then.
         self.settled = 0
-        #: The id of the last journal that was checked, and the monotonic time of the next step.
-        self._swept, self._next_sweep = "", 0.0
 
     def timeout(self) -> float:
         """Return the seconds until an idle worker should call `prune`."""
@@ -68,8 +63,6 @@ class Pruner:
         self._is_behind |= bool(has_flows) and session.deleting(self._delete_steps, _AT_ONCE)
         self._is_behind |= bool(has_pictures) and session.deleting(self._delete_pictures, _AT_ONCE)
         self._is_behind |= bool(has_rate_states) and session.deleting(self._delete_rate_states, _AT_ONCE)
-        if now >= self._next_sweep:
-            self._is_behind |= self._sweep(now)
         if self._is_behind and is_idle:
             self._next_pruning = now + (1 + _REST) * (time.monotonic() - now)
         if cancelled_flow is not None:
@@ -94,17 +87,6 @@ class Pruner:
         has_jobs = session.jobs.has_forgettable(session.connection)
         leftovers: tuple[int | None, int | None, str | None, int | None] = left.fetchall()[0]
         return has_jobs, *leftovers
-
-    def _sweep(self, now: float) -> bool:
-        """Delete some journals without a job, and return whether the next step is due at once."""
-        session = self._session
-        with session.read():
-            orphans, last = journal.find_orphans(session.connection, self._swept, _AT_ONCE)
-        if orphans:
-            with session.write(size=len(orphans) * 256):
-                journal.delete_orphans(session.connection, orphans)
-        self._swept, self._next_sweep = last, now + (_SWEEP_EVERY if not last else 0 if orphans else _SWEEP_STEP)
-        return bool(orphans and last)
 
     def _delete(self, most: int) -> bool:
         with self._session.write(size=most * 256):

@@ -15,7 +15,7 @@ from dibs.model.keys import Declared, Keys, RateOverride, Terms, latest_terms, r
 
 #: In place of a worker's id. The highest id counts, and workers' ids grow for 8 million starts.
 BY_HAND = 2**63 - 1
-_IS_VALID = f"(worker = {BY_HAND} OR worker IN (SELECT id FROM dibs_workers))"  # noqa: S608 -- of constants
+_IS_VALID = f"(declared_by = {BY_HAND} OR declared_by IN (SELECT id FROM dibs_workers))"  # noqa: S608 -- of constants
 
 #: The values of `Numbers.has_pauses` and `has_covers`. Served by dibs_rates_paused and a primary key.
 HAS_PAUSES = "(SELECT max(paused_until) FROM dibs_rates WHERE paused_until > 0) IS NOT NULL"
@@ -23,24 +23,25 @@ HAS_COVERS = "(SELECT max(job) FROM dibs_covers) IS NOT NULL"
 # Served by the primary keys. A worker's terms follow its number, and replace it. Of equal declarations, only the
 # newest is returned. The rows without a name are the two flags, and the others without a worker are holds.
 READ = f"""
-SELECT max(worker), name, running, '' FROM dibs_limits WHERE namespace = ?1 AND {_IS_VALID}
-    GROUP BY name, running, worker = {BY_HAND}
-UNION ALL SELECT max(worker), name, 0, terms FROM dibs_terms WHERE namespace = ?1 AND {_IS_VALID} GROUP BY name, terms
-UNION ALL SELECT 0, name, 0, '' FROM dibs_holds WHERE namespace = ?1 AND {_IS_VALID}
+SELECT max(declared_by), name, running, '' FROM dibs_limits WHERE namespace = ?1 AND {_IS_VALID}
+    GROUP BY name, running, declared_by = {BY_HAND}
+UNION ALL SELECT max(declared_by), name, 0, terms FROM dibs_terms WHERE namespace = ?1 AND {_IS_VALID}
+    GROUP BY name, terms
+UNION ALL SELECT 0, name, 0, '' FROM dibs_holds WHERE namespace = ?1 AND worker IN (SELECT id FROM dibs_workers)
 UNION ALL SELECT 0, '', 0, '' WHERE {HAS_PAUSES}
 UNION ALL SELECT 0, '', 1, '' WHERE {HAS_COVERS}
 ORDER BY 1, 4
 """  # noqa: S608
 _SET = """
-INSERT INTO dibs_limits (namespace, worker, name, running) VALUES (?, ?, ?, ?)
-ON CONFLICT (namespace, worker, name) DO UPDATE SET running = excluded.running
+INSERT INTO dibs_limits (namespace, declared_by, name, running) VALUES (?, ?, ?, ?)
+ON CONFLICT (namespace, declared_by, name) DO UPDATE SET running = excluded.running
 """
 _SET_TERMS = """
-INSERT INTO dibs_terms (namespace, worker, name, terms) VALUES (?, ?, ?, ?)
-ON CONFLICT (namespace, worker, name) DO UPDATE SET terms = excluded.terms
+INSERT INTO dibs_terms (namespace, declared_by, name, terms) VALUES (?, ?, ?, ?)
+ON CONFLICT (namespace, declared_by, name) DO UPDATE SET terms = excluded.terms
 """
-_RESET = "DELETE FROM dibs_limits WHERE namespace = ? AND worker = ? AND name = ?"
-_RESET_TERMS = "DELETE FROM dibs_terms WHERE namespace = ? AND worker = ? AND name = ?"
+_RESET = "DELETE FROM dibs_limits WHERE namespace = ? AND declared_by = ? AND name = ?"
+_RESET_TERMS = "DELETE FROM dibs_terms WHERE namespace = ? AND declared_by = ? AND name = ?"
 _PRUNE = f"DELETE FROM dibs_limits WHERE NOT {_IS_VALID}"  # noqa: S608
 _PRUNE_TERMS = f"DELETE FROM dibs_terms WHERE NOT {_IS_VALID}"  # noqa: S608
 

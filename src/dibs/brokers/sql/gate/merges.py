@@ -18,9 +18,6 @@ WHERE call IN (SELECT value FROM json_each(?)) AND NOT EXISTS (SELECT 1 FROM dib
 """
 # Served by dibs_merges_into and the index of the ids.
 _REDIRECT = "UPDATE dibs_merges SET job = ?2 WHERE job = ?1"
-_IS_ORPHAN = "NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job)"
-_ORPHANS = f"SELECT job FROM dibs_merges GROUP BY job HAVING {_IS_ORPHAN}"  # noqa: S608 -- of constants
-_REMOVE = f"DELETE FROM dibs_merges WHERE job IN (SELECT value FROM json_each(?)) AND {_IS_ORPHAN}"  # noqa: S608
 
 
 def store(connection: Connection, merged: Mapping[str, str]) -> None:
@@ -52,13 +49,3 @@ def outcomes(
     ended = read(set(merged.values())) if merged else {}
     unmerged = {job_id: ending for job_id, ending in found.items() if job_id not in merged}
     return unmerged | {call: ended[job_id] for call, job_id in merged.items() if job_id in ended}
-
-
-def find_orphans(connection: Connection) -> list[str]:
-    """Return the jobs that an older version removed without their calls."""
-    return [job_id for (job_id,) in connection.execute(_ORPHANS)]
-
-
-def remove_orphans(connection: Connection, ids: Collection[str]) -> None:
-    """Delete the calls of these jobs, unless a job has the id again."""
-    connection.execute(_REMOVE, (json.dumps(list(ids)),))

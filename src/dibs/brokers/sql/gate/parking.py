@@ -14,7 +14,6 @@ from dibs.brokers.sql.gate.table import GatedJob, WaitingRow, unindex
 from dibs.brokers.sql.gate.turn_table import FairValue
 from dibs.brokers.sql.job_table import JobTable
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.states import IS_PARKED
 from dibs.model.keys import KEYS, Keys, read_keys, with_keys
 from dibs.model.merging import (
     bring_forward,
@@ -40,11 +39,6 @@ MERGED_AT_ONCE = 1000
 
 # Served by the primary key.
 _ENQUEUED = "SELECT seq, enqueued FROM dibs_jobs WHERE seq IN (SELECT value FROM json_each(?))"
-# Served by dibs_delayed alone, except for the jobs that it finds.
-_UNINDEXED = f"""
-SELECT id FROM dibs_jobs WHERE queue IN (SELECT value FROM json_each(?)) AND {IS_PARKED}
-AND NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE place = seq AND of_queue = queue)
-"""  # noqa: S608 -- of constants
 
 
 def admit(connection: Connection, jobs: JobTable, calls: Sequence[Message]) -> dict[str, str]:
@@ -119,11 +113,6 @@ def keep_seqs(connection: Connection, jobs: JobTable, requeued: Iterable[tuple[i
 def gated_ids(messages: Iterable[Message]) -> list[str]:
     """Return the ids of the messages that have keys."""
     return [message.id for message in messages if KEYS in message.headers and read_keys(message.headers)]
-
-
-def find_unindexed(connection: Connection, queues_json: str) -> list[str]:
-    """Return the parked jobs that the `dibs move` of an older version has brought to these queues."""
-    return [job_id for (job_id,) in connection.execute(_UNINDEXED, (queues_json,))]
 
 
 class _Merger:

@@ -21,12 +21,12 @@ from dibs.model.pauses import PausedTask, in_force
 
 #: A condition for the statements of a claim. All statements here are served by the primary key.
 ANY = "EXISTS (SELECT 1 FROM dibs_pauses WHERE namespace >= '')"
-_READ = "SELECT task, since, until FROM dibs_pauses WHERE namespace = ? ORDER BY task"
+_READ = "SELECT name, since, until FROM dibs_pauses WHERE namespace = ? ORDER BY name"
 _STORE = """
-INSERT INTO dibs_pauses (namespace, task, since, until) VALUES (?, ?, ?, ?)
-ON CONFLICT (namespace, task) DO UPDATE SET since = excluded.since, until = excluded.until
+INSERT INTO dibs_pauses (namespace, name, since, until) VALUES (?, ?, ?, ?)
+ON CONFLICT (namespace, name) DO UPDATE SET since = excluded.since, until = excluded.until
 """
-_REMOVE = "DELETE FROM dibs_pauses WHERE namespace = ? AND task = ?"
+_REMOVE = "DELETE FROM dibs_pauses WHERE namespace = ? AND name = ?"
 _ENDED = "FROM dibs_pauses WHERE namespace >= '' AND until <= ?"
 _HAS_ENDED, _PRUNE = f"SELECT 1 {_ENDED}", f"DELETE {_ENDED}"
 

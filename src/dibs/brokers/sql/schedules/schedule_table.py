@@ -12,20 +12,20 @@ from dibs.schedules.records import Record
 _LOG = logging.getLogger("dibs.sqlite")
 
 # Served by the primary key.
-_GET = "SELECT name, record FROM dibs_schedules WHERE namespace = ? AND name = ?"
-_ALL = "SELECT name, record FROM dibs_schedules WHERE namespace = ? AND declared >= ?"
+_GET = "SELECT schedule, record FROM dibs_schedules WHERE namespace = ? AND schedule = ?"
+_ALL = "SELECT schedule, record FROM dibs_schedules WHERE namespace = ? AND declared >= ?"
 _COUNT = "SELECT count(*) FROM dibs_schedules WHERE namespace = ?"
-_DELETE = "DELETE FROM dibs_schedules WHERE namespace = ? AND name = ?"
-_DISABLE = "UPDATE dibs_schedules SET wake = NULL, rewind = NULL WHERE namespace = ? AND name = ?"
+_DELETE = "DELETE FROM dibs_schedules WHERE namespace = ? AND schedule = ?"
+_DISABLE = "UPDATE dibs_schedules SET wake = NULL, rewind = NULL WHERE namespace = ? AND schedule = ?"
 _SET = """
-INSERT INTO dibs_schedules (namespace, name, declared, wake, rewind, record) VALUES (?1, ?2, ?3, ?4, ?5, ?6)
-ON CONFLICT (namespace, name) DO UPDATE SET declared = ?3, wake = ?4, rewind = ?5, record = ?6
+INSERT INTO dibs_schedules (namespace, schedule, declared, wake, rewind, record) VALUES (?1, ?2, ?3, ?4, ?5, ?6)
+ON CONFLICT (namespace, schedule) DO UPDATE SET declared = ?3, wake = ?4, rewind = ?5, record = ?6
 """
 # Served by dibs_schedules_wake and dibs_schedules_rewind. Ticks come before schedules that were only changed.
 _DUE = (
-    "SELECT name, record FROM dibs_schedules WHERE namespace = ? AND wake BETWEEN 1 AND ? ORDER BY wake LIMIT ?",
-    "SELECT name, record FROM dibs_schedules WHERE namespace = ? AND wake <= 0 AND wake <= ? LIMIT ?",
-    "SELECT name, record FROM dibs_schedules WHERE namespace = ? AND rewind > ? LIMIT ?",
+    "SELECT schedule, record FROM dibs_schedules WHERE namespace = ? AND wake BETWEEN 1 AND ? ORDER BY wake LIMIT ?",
+    "SELECT schedule, record FROM dibs_schedules WHERE namespace = ? AND wake <= 0 AND wake <= ? LIMIT ?",
+    "SELECT schedule, record FROM dibs_schedules WHERE namespace = ? AND rewind > ? LIMIT ?",
 )
 
 

@@ -22,7 +22,7 @@ from dibs.brokers.sql import workers
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.transitions import Departure, Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, Worker, receipts_of
-from dibs.brokers.sqlite.liveness import HELD, Liveness, examine, lock_path, snapshot_path
+from dibs.brokers.sqlite.liveness import HELD, Liveness, declare_dead, examine, lock_path, snapshot_path
 from dibs.brokers.sqlite.notifier import CANCELS, WORKERS, IdleWorkers, fifo_path
 from dibs.brokers.sqlite.storage.permissions import make_directory, make_file
 from dibs.brokers.sqlite.storage.space import shrinking
@@ -34,7 +34,6 @@ from dibs.model.message import now_ms
 from dibs.system.fifos import REPORTS_DEATHS, FifoWatch, poke
 from dibs.system.identity import boot_id
 from dibs.system.locks import take_presence
-from dibs.text.commands import shell
 
 _LOG = logging.getLogger("dibs.sqlite")
 
@@ -49,7 +48,6 @@ _NEIGHBOURS = 2
 
 _SET_LOCK = "UPDATE dibs_workers SET lock = ? WHERE id = ?"
 _IS_LISTED = "SELECT 1 FROM dibs_workers WHERE id = ? AND started = ?"
-_DECLARE_DEAD = "UPDATE dibs_workers SET boot = 'over' WHERE id = {}"
 # Served by dibs_running. Receipts below the first worker's belong to `dibs move`.
 _UNREGISTERED = f"""
 SELECT DISTINCT receipt >> ?1 FROM dibs_jobs
@@ -241,7 +239,7 @@ class RegisteredWorker:
                 worker.host,
                 worker.pid,
                 lock_path(self._store.directory, worker.id),
-                shell("sqlite3", str(self._store.path), _DECLARE_DEAD.format(worker.id)),
+                declare_dead(self._store.path, [worker.id]),
             )
         return False
 

@@ -21,7 +21,6 @@ from dibs.brokers.sql.workers import Receipt
 from dibs.brokers.sqlite.consumer import fast_path
 from dibs.brokers.sqlite.consumer.depths import SqliteDepths
 from dibs.brokers.sqlite.consumer.low_space import Shortage
-from dibs.brokers.sqlite.consumer.older_versions import FlowSweeper, OrderSweeper, TagSweeper, repair_gate
 from dibs.brokers.sqlite.consumer.recovery import RegisteredWorker
 from dibs.brokers.sqlite.liveness import snapshot_path
 from dibs.brokers.sqlite.notifier import IdleWorkers, Waiters, queue_mask
@@ -50,12 +49,10 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         self._mask = queue_mask(queues)
         self._depths = SqliteDepths(store)
         self._shortage = Shortage(store, connection)
-        self._sweepers = TagSweeper(self), FlowSweeper(self), OrderSweeper(self)
         self._may_have_orphans = False
         self._has_private_remains = False
         self._next_erasure = 0.0
         try:
-            repair_gate(self, queues)
             self._worker = RegisteredWorker(store, connection, self, idle_workers, queues)
         except BrokerError:
             store.disconnect(connection)
@@ -132,14 +129,11 @@ class SqliteWorkerSession(SqliteSession, WorkerSession):
         self._has_private_remains = True
 
     def repair(self, held: Collection[Receipt]) -> None:
-        """Catch up with restores and with older versions, and erase finished private jobs from the WAL."""
+        """Catch up with restores, and erase finished private jobs from the WAL."""
         if self._may_have_orphans:
             self._may_have_orphans = False
             self._worker.requeue_orphans(held)
         now = time.monotonic()
-        for sweeper in self._sweepers:
-            if now >= sweeper.due:
-                sweeper.sweep()
         if self._has_private_remains and now >= self._next_erasure:
             self._next_erasure = now + _ERASE_EVERY
             self._has_private_remains = not self._store.erase_log(self._connection)

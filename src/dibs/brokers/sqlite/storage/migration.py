@@ -1,89 +1,115 @@
-"""Migrates the tables from versions 1 and 2 to version 3.
+"""Migrates the tables from schema 3, of dibs 0.1.0 to 0.7.0, to schema 4.
 
-Version 1 has no place for finished jobs. Both versions store large bodies in the jobs' rows, and those stay there.
+Each of those releases added tables and columns, so a file can lack any later one. An older release could also share
+the file with a newer one, and left those tables behind when it changed a job.
 
 The file is copied first. The migration runs in the caller's write transaction, so other processes see either the old
-tables or the new ones, and a crash leaves the old ones.
+tables or the new ones, and a crash leaves the old ones. Every step also works if it has run before.
 """
+# ruff: noqa: S608 -- built from constants
 
 from __future__ import annotations
 
 import os
 import sqlite3
 from contextlib import suppress
+from itertools import batched
 from pathlib import Path
 
+from dibs.brokers.sql import workers
+from dibs.brokers.sql.gate import parking
+from dibs.brokers.sql.gate.order_table import IS_UNFINISHED
+from dibs.brokers.sql.transitions import Transaction
+from dibs.brokers.sqlite import liveness
+from dibs.brokers.sqlite.tables.job_table import JOBS
 from dibs.brokers.tables import schema
+from dibs.brokers.tables.migration import RENAMED_COLUMNS
+from dibs.brokers.tables.states import DEAD, IS_PARKED, PARKED, RUNNING
+from dibs.brokers.tables.versions import OLDER_WORKERS, describe_migration
+from dibs.errors import StoreUnusable
+from dibs.model.keys import KEYS
 from dibs.system.files import create_private
 
-#: The versions that can be migrated.
-OLDER = (1, 2)
-
 _COPY = "VACUUM INTO ?"
-#: By version: the statements that make room for the new tables.
-_MOVE_AWAY = {
-    1: (
-        "DROP INDEX dibs_ready",
-        "DROP INDEX dibs_delayed",
-        "DROP INDEX dibs_running",
-        "DROP INDEX dibs_dead",
-        "ALTER TABLE dibs_jobs RENAME TO dibs_jobs_1",
-        "ALTER TABLE dibs_queues RENAME TO dibs_queues_1",
-        "DROP TABLE dibs_meta",
-    ),
-    2: (),
-}
-#: By version: the statements that fill them. A job of version 1 gets the default `keep` of a day.
-_BRING = {
-    1: (
-        "INSERT INTO dibs_queues (name) SELECT name FROM dibs_queues_1",
-        """
-        INSERT INTO dibs_jobs (seq, id, queue, state, priority, due, expires, receipt, returns, attempt, crashes,
-                               suspect, enqueued, unknown_since, keep, private, task, content_type, headers,
-                               properties, error, reason, death_error, ended, worker, body)
-        SELECT seq, id, queue, state, priority, due, expires, receipt, returns, attempt, crashes,
-               suspect, enqueued, unknown_since, 86400000, 0, task, content_type, headers,
-               properties, error, reason, death_error, died, worker, body
-        FROM dibs_jobs_1 ORDER BY seq
-        """,
-        "DROP TABLE dibs_jobs_1",
-        "DROP TABLE dibs_queues_1",
-    ),
-    2: (),
-}
+_COLUMNS = "SELECT name FROM pragma_table_info(?)"
+#: Each with its table and its type.
+_ADDED_COLUMNS = (
+    ("dibs_meta", "oldest", "INTEGER NOT NULL DEFAULT 0"),
+    ("dibs_workers", "schedules_namespace", "TEXT"),
+    ("dibs_workers", "schedules", "BLOB"),
+    ("dibs_waiting", "fair", "TEXT"),
+    ("dibs_waiting", "turn", "INTEGER"),
+)
+
+#: The jobs that are repaired together.
+_BATCH = 1000
+_DELETE_ORPHANS = tuple(
+    f"DELETE FROM {table} WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job)"
+    for table in ("dibs_tags", "dibs_merges", "dibs_journal")
+)
+#: The jobs with keys that an older release has made ready, or has moved here.
+_UNPARKED = f"""
+SELECT id FROM dibs_jobs WHERE state < {RUNNING} AND CASE
+    WHEN {IS_PARKED} THEN NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE place = seq AND of_queue = queue)
+    ELSE ifnull(due, 0) < {PARKED} AND instr(headers, '"{KEYS}"') END
+ORDER BY seq
+"""
+_ENDED_IN_ORDER = f"SELECT job FROM dibs_order WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE {IS_UNFINISHED})"
+#: The members of unfinished flows that have ended without their step, or whose dead letter was replayed or dropped.
+_OUTDATED_MEMBERS = f"""
+SELECT job FROM dibs_flows CROSS JOIN dibs_steps AS step USING (flow)
+WHERE (unfinished > 0 OR stalled > 0) AND flow NOT IN (SELECT flow FROM dibs_cancel_backlog) AND CASE
+    WHEN step.state IN ('done', 'cancelled', 'skipped') THEN false
+    WHEN step.state = 'pending' AND needed_cancelled > 0 THEN false  -- the end of its last input cancels it
+    WHEN step.state = 'dead' THEN (SELECT state FROM dibs_jobs WHERE id = job) IS NOT {DEAD}
+    ELSE ifnull((SELECT state FROM dibs_jobs WHERE id = job), {DEAD}) >= {DEAD} END
+ORDER BY flow, step.rowid
+"""
 
 
-def migrate(connection: sqlite3.Connection, reader: sqlite3.Connection, path: Path, version: int) -> None:
-    """Migrate the tables to the current version.
+def migrate(connection: sqlite3.Connection, reader: sqlite3.Connection, path: Path) -> str:
+    """Migrate the tables to the current version, and return a notice for the user.
 
     Args:
-        connection: in a write transaction.
+        connection: in a write transaction, so no worker can register.
         reader: another connection, which sees the file as it was.
-        path: of the file. The copy is stored beside it, with the suffix `.v1` or `.v2`.
-        version: of the tables; one of `OLDER`.
+        path: of the file, with symbolic links resolved.
+
+    Raises:
+        StoreUnusable: an older worker may be alive.
     """
-    _keep_copy(reader, copy_of(path, version))
-    for statement in _MOVE_AWAY[version]:
-        connection.execute(statement)
-    for statement in schema.statements():
-        if _is_new(statement, version):
-            connection.execute(statement)
-    for statement in _BRING[version]:
-        connection.execute(statement)
-    schema.write_version(connection)
-    schema.extend(connection)
-
-
-def _is_new(statement: str, version: int) -> bool:
-    """Tell whether a statement creates something that a file of that version lacks, or has in another form."""
-    if version == 1:  # the workers of the old version stay in their table until their locks are free
-        return "CREATE TABLE dibs_workers" not in statement
-    return "CREATE TABLE dibs_bodies" in statement
+    (version,) = connection.execute("SELECT version FROM dibs_meta").fetchone()
+    if version < schema.OLDEST:
+        _refuse_workers(connection, path)
+    _keep_copy(reader, copy := copy_of(path, version))
+    _change_tables(connection)
+    _repair_jobs(connection)
+    schema.write_versions(connection)
+    notice = describe_migration(str(path), version, schema.SCHEMA_VERSION)
+    return f"{notice} Once you know that you will not go back, delete its copy {copy}"
 
 
 def copy_of(path: Path, version: int) -> Path:
     """Return the path of the copy that was made before the migration from that version."""
     return path.with_name(f"{path.name}.v{version}")
+
+
+def _refuse_workers(connection: sqlite3.Connection, path: Path) -> None:
+    alive, unknown = [], []
+    for worker in workers.read_all(connection):
+        with liveness.examine(path.with_name(f"{path.name}-run"), worker) as found:
+            if found is liveness.Liveness.ALIVE:
+                alive.append(worker)
+            elif found is liveness.Liveness.UNKNOWN:
+                unknown.append(worker)
+    if alive or unknown:
+        text = f"{path}: " + OLDER_WORKERS.format(", ".join(worker.name for worker in alive or unknown))
+        if not alive:
+            fix = liveness.declare_dead(path, [worker.id for worker in unknown])
+            text += (
+                f" Their lock files are missing or unreadable, as in a restored backup. If they are dead, run: {fix}"
+            )
+        raise StoreUnusable(text)
 
 
 def _keep_copy(reader: sqlite3.Connection, copy: Path) -> None:
@@ -103,3 +129,37 @@ def _keep_copy(reader: sqlite3.Connection, copy: Path) -> None:
         with suppress(OSError):
             unfinished.unlink()
         raise
+
+
+def _change_tables(connection: sqlite3.Connection) -> None:
+    def columns(table: str) -> list[str]:
+        return [name for (name,) in connection.execute(_COLUMNS, (table,))]
+
+    for table, column, kind in _ADDED_COLUMNS:
+        if (found := columns(table)) and column not in found:
+            connection.execute(f"ALTER TABLE {table} ADD COLUMN {column} {kind}")
+    for table, old, new in RENAMED_COLUMNS:
+        if old in columns(table):
+            connection.execute(f"ALTER TABLE {table} RENAME {old} TO {new}")
+    connection.execute("DROP INDEX IF EXISTS dibs_journal_first")
+    present = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema")}
+    for name, statement in schema.objects().items():
+        if name not in present:
+            connection.execute(statement)
+
+
+def _repair_jobs(connection: sqlite3.Connection) -> None:
+    """Do what the older of two releases has left undone. This runs today's code, so it must be the last step."""
+    changing = Transaction(connection, JOBS)
+
+    def find(statement: str) -> list[tuple[str, ...]]:
+        return list(batched((job for (job,) in connection.execute(statement)), _BATCH, strict=False))
+
+    for statement in _DELETE_ORPHANS:
+        connection.execute(statement)
+    for ids in find(_UNPARKED):
+        parking.park(connection, JOBS, ids)
+    for ids in find(_ENDED_IN_ORDER):
+        changing.leave_orders(ids)
+    for ids in find(_OUTDATED_MEMBERS):
+        changing.flows().catch_up(ids)

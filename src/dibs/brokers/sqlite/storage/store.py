@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Literal, NoReturn
 
 from dibs.brokers.sqlite.fast_path import FAULTS
-from dibs.brokers.sqlite.storage import forking, migration
+from dibs.brokers.sqlite.storage import forking
 from dibs.brokers.sqlite.storage.deadlocks import Deadlock, OwnConnection, refuse_deadlock, refuse_reentry
 from dibs.brokers.sqlite.storage.errors import Busy, DiskFull, is_busy, replaced, torn, translate, translated
 from dibs.brokers.sqlite.storage.fair_lock import FairLock
@@ -32,13 +32,17 @@ from dibs.brokers.sqlite.storage.transactions import begin, roll_back
 from dibs.brokers.sqlite.storage.wal_checkpoints import WAL_BYTES, Checkpoints, wal_bytes
 from dibs.brokers.tables import schema
 from dibs.brokers.tables.schema import SCHEMA_VERSION
+from dibs.brokers.tables.versions import SHUT_OUT
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
 from dibs.process.deadlines import limited
 from dibs.process.interruptions import release_frames
 from dibs.system.blocking import is_held
 from dibs.system.files import HAS_WEAK_FSYNC, file_uri
-from dibs.text.commands import url_setting
+from dibs.text import notices
+from dibs.text.commands import command, url_setting
 
+#: The schema of dibs 0.1.0 to 0.7.0, which `migration.py` takes.
+RELEASED_VERSION = 3
 #: STRICT tables need this version. RETURNING needs 3.35.
 _OLDEST_SQLITE = (3, 37, 0)
 TABLES = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite^_%' ESCAPE '^'"
@@ -72,8 +76,6 @@ class Store:
         self.is_replaced = False
         #: The connections that have begun a transaction.
         self.in_transaction: set[sqlite3.Connection] = set()
-        #: The caller's own transaction has kept the journal's table from being added. See `add_journal`.
-        self.lacks_journal = False
         forking.check_inherited(self.path)
         check_path(self.path, may_create=may_create, is_checked=is_checked)
         self.space = Space(self.path)
@@ -102,15 +104,6 @@ class Store:
         weakref.finalize(self, _spare, self._connections, self._files)
         # Not when Python ends: exit handlers may still enqueue jobs.
         weakref.finalize(self, _let_go, self._connections, self._files, self.fair_lock, self.pid).atexit = False
-
-    def add_journal(self) -> None:
-        """Add the journal's table, unless the calling thread still holds the write lock."""
-        with (
-            forking.using(self.path),
-            translated(self.path),
-            closing(open_connection(self.path, timeout=self._timeout, synchronous="FULL")) as connection,
-        ):
-            self._prepare(connection, may_share=False)
 
     def connect(self, *, synchronous: Literal["FULL", "NORMAL"], is_hasty: bool = False) -> sqlite3.Connection:
         """Return a new connection. It ends with the store, or by `disconnect`. A hasty one never waits."""
@@ -209,7 +202,7 @@ class Store:
 
         Args:
             connection: a hasty one of this store's, which no other thread uses.
-            statement: returns no rows, and must do nothing if `dibs_meta` has another schema version.
+            statement: returns no rows, and must do nothing if `dibs_meta` does not admit this version.
             values: its parameters.
             size: about how many bytes are written.
 
@@ -263,7 +256,7 @@ class Store:
             connection.execute("PRAGMA journal_size_limit = 0")
             try:
                 with self._transaction(connection, 0):
-                    schema.write_version(connection)
+                    schema.write_page(connection)
             finally:
                 connection.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
             page_bytes: int = connection.execute("PRAGMA page_size").fetchone()[0]
@@ -284,17 +277,13 @@ class Store:
             raise
 
     def check_version(self, connection: sqlite3.Connection | sqlite3.Cursor) -> None:
-        """Raise if the schema is not the one that this process opened.
-
-        Raises:
-            StoreGone: another version of dibs has changed it.
-        """
-        found = schema.read_version(connection)
-        if found != SCHEMA_VERSION:
+        """Raise `StoreGone` if a migration or a restore has shut this process out since it opened the file."""
+        found = schema.read_versions(connection)
+        if found is None or not found.admits(SCHEMA_VERSION):
             raise StoreGone(
-                f"{self.path} was changed to schema version {found} while it was open; this process supports "
-                f"version {SCHEMA_VERSION}. Nothing was stored. Restart it with the version of dibs that changed "
-                "the file."
+                f"{self.path} was changed to schema version {found and found.version} while it was open; this "
+                f"process supports version {SCHEMA_VERSION}. Nothing was stored. Restart it with the version of dibs "
+                "that changed the file."
             )
 
     def close(self) -> None:
@@ -356,10 +345,10 @@ class Store:
             raise gone from None
 
     def _prepare(self, connection: sqlite3.Connection, *, may_share: bool) -> None:
-        """Switch the file to WAL mode, and create, migrate or extend dibs' tables."""
+        """Switch the file to WAL mode, and create or migrate dibs' tables."""
         patience = limited(self._timeout)
         try:
-            if not self._is_prepared(connection):  # rarely: the write lock is needed, which others may hold for long
+            if not _is_prepared(connection):  # rarely: the write lock is needed, which others may hold for long
                 refuse_deadlock(self.path)
                 deadline = time.monotonic() + patience
                 with self.fair_lock.turn(deadline):
@@ -369,22 +358,22 @@ class Store:
                         begin(connection, deadline, self._timeout)
                         if not has_tables(connection):
                             schema.create(connection)
-                        elif (version := schema.read_version(connection)) in migration.OLDER:
-                            self._migrate(connection, version)
-                        elif version == SCHEMA_VERSION:
-                            schema.extend(connection)
+                        notice = migrate(connection, self.path) if is_older(connection) else ""
                         connection.execute("COMMIT")
                     except BaseException:
                         roll_back(connection)
                         raise
+                if notice:
+                    notices.log(notice)
         except Busy as busy:
             raise BrokerBusy(busy_text(self.path, patience)) from busy
-        except Deadlock:
-            if not self._is_prepared(connection, spared=schema.JOURNAL_ADDITIONS.values()):
-                raise
-            self.lacks_journal = True  # the caller can only read now, and its job has no journal
-        else:
-            self.lacks_journal = False
+        except Deadlock as error:
+            if has_tables(connection) and is_older(connection):
+                raise Deadlock(
+                    f"dibs must migrate {self.path}, but this thread's own transaction has locked it. Nothing was "
+                    f"stored. Commit first, start a worker, or run: {command('migrate')}"
+                ) from error
+            raise
         check_known(connection, self.path)
 
     def _check_file(self) -> None:
@@ -397,22 +386,6 @@ class Store:
             has_tables(connection)
         finally:
             self.disconnect(connection)
-
-    def _is_prepared(self, connection: sqlite3.Connection, *, spared: Iterable[str] = ()) -> bool:
-        is_wal = connection.execute("PRAGMA journal_mode").fetchone() == ("wal",)
-        if not (is_wal and has_tables(connection)):
-            return False
-        version = schema.read_version(connection)
-        if version != SCHEMA_VERSION:
-            return version not in migration.OLDER
-        return set(schema.missing(connection)).issubset(spared)
-
-    def _migrate(self, connection: sqlite3.Connection, version: int) -> None:
-        reader = self.connect(synchronous="FULL")
-        try:
-            migration.migrate(connection, reader, self.path, version)
-        finally:
-            self.disconnect(reader)
 
     def _refuse(self, error: Exception, connection: sqlite3.Connection, timeout: float) -> NoReturn:
         """Raise dibs' error for a write that failed with `error`."""
@@ -503,13 +476,34 @@ def open_connection(path: Path, *, timeout: float, synchronous: Literal["FULL", 
     return connection
 
 
+def _is_prepared(connection: sqlite3.Connection) -> bool:
+    is_wal = connection.execute("PRAGMA journal_mode").fetchone() == ("wal",)
+    return is_wal and has_tables(connection) and not is_older(connection)
+
+
+def is_older(connection: sqlite3.Connection | sqlite3.Cursor) -> bool:
+    """Tell whether dibs' tables must be migrated."""
+    found = schema.read_versions(connection)
+    return found is not None and RELEASED_VERSION <= found.version < SCHEMA_VERSION
+
+
+def migrate(connection: sqlite3.Connection, path: Path) -> str:
+    """Copy the file, and migrate its tables in the connection's write transaction. Return a notice for the user."""
+    from dibs.brokers.sqlite.storage import migration  # noqa: PLC0415 -- it needs the code of workers
+
+    with closing(open_connection(path, timeout=0, synchronous="FULL")) as reader:
+        return migration.migrate(connection, reader, path)
+
+
 def check_known(connection: sqlite3.Connection | sqlite3.Cursor, path: Path) -> None:
-    """Raise for another schema version."""
-    found = schema.read_version(connection)
-    if found != SCHEMA_VERSION:
+    """Raise for a schema that this version may not use."""
+    found = schema.read_versions(connection)
+    if found is not None and found.oldest > SCHEMA_VERSION:
+        raise StoreUnusable(f"{path}: {SHUT_OUT.format(found.version)}")
+    if found is None or not found.admits(SCHEMA_VERSION):
         raise StoreUnusable(
-            f"{path} has schema version {found}; this dibs supports only version {SCHEMA_VERSION}. Use the "
-            f"version of dibs that wrote the file, or name another file in {url_setting()}. Nothing was changed."
+            f"{path} has schema version {found and found.version}, which no release of dibs has written. Nothing "
+            f"was changed. For the fix, run: {command('doctor')}"
         )
 
 

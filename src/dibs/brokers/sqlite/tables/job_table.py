@@ -52,7 +52,7 @@ HEADS = f"""
 SELECT value, EXISTS (SELECT 1 FROM dibs_jobs WHERE state = {READY} AND queue = value),
        (SELECT min(due) FROM dibs_jobs WHERE state = {DELAYED} AND queue = value),
        EXISTS (SELECT 1 FROM dibs_waiting WHERE of_queue = value), {pause_table.ANY}
-FROM {{queues}} WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND paused = 1)
+FROM {{queues}} WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND is_paused = 1)
 """
 PEEK = HEADS.format(queues="json_each(?)")
 # Served by dibs_delayed, the earliest first.
@@ -83,7 +83,7 @@ _ESCAPE = re.compile(r"\\.")
 # Served by dibs_ready, in its order. It checks for a pause again, because one may have begun since `PEEK`.
 _READY = f"""
 SELECT {CLAIMED} FROM dibs_jobs
-WHERE state = {READY} AND queue = ?1 AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?1 AND paused = 1)
+WHERE state = {READY} AND queue = ?1 AND NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = ?1 AND is_paused = 1)
 ORDER BY priority DESC, seq LIMIT ?2
 """
 # Served by the primary key.

@@ -6,7 +6,7 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 
 from dibs.brokers.sql.gate.lines import BEHIND, FAIR
-from dibs.brokers.sql.gate.order_table import IS_UNFINISHED, First, OrderTable, firsts
+from dibs.brokers.sql.gate.order_table import First, OrderTable, firsts
 from dibs.brokers.tables.connection import Connection
 
 # Served by the primary key. SQLite uses a free `seq` again, so it can be lower than the key's last position.
@@ -36,11 +36,6 @@ WITH RECURSIVE found (name) AS (
     SELECT ({_NEXT_LINE.format("name")}) FROM found WHERE name NOTNULL LIMIT ?3)
 SELECT substr(name, 2) FROM found WHERE name NOTNULL
 """  # noqa: S608
-# Served by dibs_order_of.
-_ENDED = f"""
-SELECT job, NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE {IS_UNFINISHED})
-FROM dibs_order WHERE job > ? ORDER BY job LIMIT ?
-"""  # noqa: S608
 
 
 class SqliteOrderTable(OrderTable):
@@ -68,9 +63,3 @@ class SqliteOrderTable(OrderTable):
 
     def held_back(self, connection: Connection, queue: str, after: str, most: int) -> list[str]:
         return [key for (key,) in connection.execute(_HELD_BACK, (queue, after, most))]
-
-
-def find_ended(connection: Connection, after: str, most: int) -> tuple[list[str], str]:
-    """Check `most` listed ids after `after`. Return those that an older version ended, and where to continue."""
-    found = connection.execute(_ENDED, (after, most)).fetchall()
-    return [job_id for job_id, has_ended in found if has_ended], found[-1][0] if len(found) == most else ""

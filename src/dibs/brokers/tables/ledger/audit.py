@@ -15,21 +15,22 @@ from dibs.ledger.audit import KEEP, MARK, MOST_RECORDS, AuditRecord
 from dibs.model.message import now_ms
 
 # All are served by the primary key. A record may arrive twice on RabbitMQ.
-_INSERT = "INSERT INTO dibs_audit (namespace, acted, id, record) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING"
-_PRUNE_OLD = "DELETE FROM dibs_audit WHERE namespace = ? AND acted < ?"
+_INSERT = "INSERT INTO dibs_audit (namespace, acted_at, id, record) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING"
+_PRUNE_OLD = "DELETE FROM dibs_audit WHERE namespace = ? AND acted_at < ?"
 _PRUNE_SURPLUS = """
-DELETE FROM dibs_audit WHERE namespace = :namespace AND (acted, id) <= (
-    SELECT acted, id FROM dibs_audit WHERE namespace = :namespace ORDER BY acted DESC, id DESC LIMIT 1 OFFSET :most)
+DELETE FROM dibs_audit WHERE namespace = :namespace AND (acted_at, id) <= (
+    SELECT acted_at, id FROM dibs_audit WHERE namespace = :namespace
+    ORDER BY acted_at DESC, id DESC LIMIT 1 OFFSET :most)
 """
 _READ = """
-SELECT '', record FROM dibs_audit WHERE namespace = ? AND acted >= ? AND acted < ?
-ORDER BY acted DESC, id DESC LIMIT ?
+SELECT '', record FROM dibs_audit WHERE namespace = ? AND acted_at >= ? AND acted_at < ?
+ORDER BY acted_at DESC, id DESC LIMIT ?
 """
-_READ_MARK = "SELECT record FROM dibs_audit WHERE namespace = ? AND acted = ? AND id = ?"
+_READ_MARK = "SELECT record FROM dibs_audit WHERE namespace = ? AND acted_at = ? AND id = ?"
 # Served by dibs_audit_in_order.
 _READ_ALL = """
-SELECT namespace, record FROM dibs_audit WHERE namespace <> ? AND acted >= ? AND acted < ?
-ORDER BY acted DESC, id DESC LIMIT ?
+SELECT namespace, record FROM dibs_audit WHERE namespace <> ? AND acted_at >= ? AND acted_at < ?
+ORDER BY acted_at DESC, id DESC LIMIT ?
 """
 #: The namespace of all marks, so that they push no action out. That of an app is empty, or ends with a dot.
 _MARKS = "marks"

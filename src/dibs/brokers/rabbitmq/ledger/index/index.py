@@ -207,12 +207,12 @@ class Index:
             raise _UnusableIndex("there is none")
         self._connection = index_file.connect(self.path)
         row = self._connection.execute("SELECT version, stream, next, digest FROM dibs_index").fetchone()
-        version = schema.read_version(self._connection)
+        stored = schema.read_versions(self._connection)
+        version = stored and stored.version
         if row is None or row[:2] != (index_file.VERSION, self._stream) or version != schema.SCHEMA_VERSION:
             raise _UnusableIndex(
                 f"it is {row and row[:2]} of tables {version}, not {(index_file.VERSION, self._stream)}"
             )
-        schema.extend(self._connection)
         self._prepare()
 
     def _prepare(self) -> None:

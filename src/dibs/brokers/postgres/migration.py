@@ -1,0 +1,127 @@
+"""The PL/pgSQL that migrates schema 1, of dibs 0.3.0 to 0.7.0, to schema 2.
+
+Each of those releases added objects and changed none, so a schema can lack any later table. `installer.py` creates
+those between the two steps, and declares their variables. After `pg_restore --clean`, the objects of both versions
+exist, so every statement must also work if it has run before.
+
+A process of those releases checks the version only when it connects. But each of its writes needs a numbered
+function, a renamed column, or the default of `is_paused`. So it can store nothing, even if it stays connected.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping, Sequence
+
+from dibs.brokers.postgres.libpq.binding import literal, literal_array
+from dibs.brokers.tables.migration import RENAMED_COLUMNS
+
+#: The oldest schema whose workers may go on during the migration. Also the default of `oldest` in `schema/meta.sql`.
+OLDEST = 2
+
+#: The functions and types whose successor is not their own name without its number.
+_SUCCESSORS = {
+    **dict.fromkeys(("dibs_enqueue_1", "dibs_enqueue_2"), "dibs_enqueue_batch"),
+    "dibs_claim_2": "dibs_claim_many",
+    "dibs_claimed_2": "dibs_claimed_many",
+    "dibs_settle_2": "dibs_settle_many",
+    "dibs_wake_1": "dibs_wake_uncounted",
+    "dibs_warn_1": "dibs_warn_first",
+    "dibs_try_keys_1": "dibs_lock_offered",
+    "dibs_holders_1": "dibs_read_holders",
+    "dibs_timers_1": "dibs_read_timers",
+    "dibs_paces_1": "dibs_read_rates",
+    "dibs_forget_paces_1": "dibs_forget_rates",
+    "dibs_has_idle_paces_1": "dibs_has_idle_rates",
+    "dibs_prune_paces_1": "dibs_prune_rates",
+}
+#: Version 0.4.0 added these without passing rights on, so they count as new.
+_UNGRANTED = (
+    *("dibs_cancel_backlog", "dibs_catalogs", "dibs_covers", "dibs_holds", "dibs_passes"),
+    *("dibs_add_queue_and_tags_1", "dibs_enqueue_alike_1", "dibs_enqueue_one_1", "dibs_prefer_compression_1"),
+)
+#: The numbered functions and types of the schema, each with its successor.
+_NUMBERED = f"""(
+SELECT old, new FROM unnest(present) AS old,
+     coalesce({literal(json.dumps(_SUCCESSORS))}::jsonb ->> old, substring(old, '^(.*)_[123]$')) AS new
+WHERE new = ANY (known)) AS numbered"""  # noqa: S608 -- of constants
+
+_BEFORE = """
+ALTER TABLE dibs_meta DROP CONSTRAINT IF EXISTS "dibs_meta_pkey", REPLICA IDENTITY FULL, ALTER version SET DEFAULT 2,
+    ADD COLUMN IF NOT EXISTS oldest integer NOT NULL DEFAULT 2;
+{renames}
+ALTER TABLE dibs_queues ALTER is_paused DROP DEFAULT;
+IF 'dibs_journal' = ANY (present) THEN
+    -- Version 0.6.0 deleted jobs without their journals.
+    DELETE FROM dibs_journal WHERE NOT EXISTS (SELECT FROM dibs_calls WHERE id = job);
+    DROP INDEX IF EXISTS dibs_journal_first;
+END IF;
+settled := ARRAY(SELECT unnest(present) EXCEPT SELECT unnest({ungranted}));
+models := models || ARRAY(SELECT old FROM {numbered});
+"""
+_RENAME = """
+IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = '{table}'::regclass AND attname = '{old}') THEN
+    ALTER TABLE {table} RENAME {old} TO {new};
+END IF;"""
+_AFTER = """
+-- The definitions of the two public functions are edited, so they keep what an administrator has set with ALTER.
+FOR change IN
+    SELECT regexp_replace(definition, pattern, E'\\\\1(', 'g')
+    FROM pg_proc, pg_get_functiondef(oid) AS definition,
+         CAST('(dibs_enqueue_call|dibs_read_job)_[123][(]' AS text) AS pattern
+    WHERE pronamespace = schema AND proname IN ('dibs_enqueue', 'dibs_job') AND definition ~ pattern
+LOOP
+    EXECUTE change;
+END LOOP;
+-- A role that could call a function can call its successor, and what that needs. The role 0 is PUBLIC.
+FOR change IN
+    WITH granted AS (
+        SELECT successor.oid::regprocedure AS target, needed = new AS is_successor, grantee, is_grantable
+        FROM {numbered},
+             jsonb_array_elements_text(to_jsonb(ARRAY[new]) || coalesce({needs}::jsonb -> new, '[]')) AS needed,
+             pg_proc AS successor, pg_proc AS earlier
+             LEFT JOIN LATERAL aclexplode(coalesce(earlier.proacl, acldefault('f', earlier.proowner))) ON true
+        WHERE old = ANY (settled) AND (earlier.proname, earlier.pronamespace) = (old::name, schema)
+          AND needed <> ALL (present) AND (successor.proname, successor.pronamespace) = (needed::name, schema)
+    )
+    SELECT 'REVOKE EXECUTE ON FUNCTION ' || target || ' FROM PUBLIC' FROM granted
+    GROUP BY target HAVING bool_or(is_successor) AND bool_or(grantee = 0) IS NOT true
+    UNION ALL
+    SELECT DISTINCT 'GRANT EXECUTE ON FUNCTION ' || target || ' TO '
+           || CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
+           || CASE WHEN is_grantable THEN ' WITH GRANT OPTION' ELSE '' END
+    FROM granted WHERE grantee IS NOT NULL
+LOOP
+    EXECUTE change;
+END LOOP;
+FOR change IN
+    SELECT 'DROP FUNCTION ' || string_agg(oid::regprocedure::text, ', ') FROM pg_proc, {numbered}
+    WHERE (proname, pronamespace) = (old::name, schema) AND old <> ALL (known) HAVING count(*) > 0
+LOOP
+    EXECUTE change;
+END LOOP;
+FOR change IN
+    SELECT 'DROP TYPE ' || string_agg(oid::regtype::text, ', ') FROM pg_type, {numbered}
+    WHERE (typname, typnamespace) = (old::name, schema) HAVING count(*) > 0
+LOOP
+    EXECUTE change;
+END LOOP;
+"""
+
+
+def before_objects() -> str:
+    """Return the step that changes the tables. They are locked, and no older worker lives."""
+    renames = "".join(_RENAME.format(table=table, old=old, new=new) for table, old, new in RENAMED_COLUMNS)
+    return _BEFORE.format(renames=renames, ungranted=literal_array(_UNGRANTED), numbered=_NUMBERED)
+
+
+def after_objects(objects: Mapping[str, Sequence[str]]) -> str:
+    """Return the step that retires the numbered functions. `objects` is from `installer.objects`, and all exist."""
+    # A trigger's role may have EXECUTE on only the functions that its calls have needed so far.
+    called = ["dibs_enqueue_call"]
+    for caller in called:
+        found = set(re.findall(r"(dibs_\w+)\(", objects[caller][0])) & objects.keys()
+        called += sorted(found.difference(called))
+    needs = {called[0]: called[1:], "dibs_installation": ["dibs_admit"]}
+    return _AFTER.format(numbered=_NUMBERED, needs=literal(json.dumps(needs)))
