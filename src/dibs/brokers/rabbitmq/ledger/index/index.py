@@ -54,6 +54,7 @@ from dibs.model.headers import read_tags
 from dibs.model.message import now_ms
 
 _log = logging.getLogger("dibs.rabbitmq")
+_UNUSABLE = "The ledger index is unusable; rebuilding it. Each version of dibs needs its own index=. path=%s error=%s"
 
 #: How many jobs are remembered after they are gone, so that late entries do not bring them back.
 _MOST_GONE = 200_000
@@ -156,7 +157,7 @@ class Index:
         except (sqlite3.DatabaseError, _UnusableIndex) as error:
             if path.exists():
                 index_file.refuse_other(path)
-                _log.info("The ledger index is unusable; rebuilding it. path=%s error=%s", path, error)
+                _log.warning(_UNUSABLE, path, error)
             self.reset()
 
     def reset(self) -> None:

@@ -16,7 +16,7 @@ from dibs.system.locks import try_lock
 from dibs.text.escaping import trimmed
 
 #: The format of an index. Each has its own default path, so that two versions of dibs do not rebuild it in turns.
-VERSION = 11
+VERSION = 12
 #: Seconds to wait for another writer.
 _BUSY = 2.0
 _TABLES = "SELECT name FROM sqlite_master WHERE type = 'table'"
