@@ -200,9 +200,6 @@ class Gate(Protocol):
         """End the pauses of a limit's keys durably, and return their number. Rates and the delays of retries stay.
 
         `key` is a `KeyInfo.label`, or None for all keys. A private or shortened label names only keys that have jobs.
-
-        Raises:
-            UsageError: the leader has an older version (RabbitMQ).
         """
         ...
 

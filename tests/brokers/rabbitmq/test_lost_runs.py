@@ -11,7 +11,6 @@ from dibs.brokers import connect
 from dibs.brokers.rabbitmq.amqp import lease
 from dibs.brokers.rabbitmq.gate.consumer import consumer as gate_consumer
 from dibs.brokers.rabbitmq.gate.consumer.participant import Participant
-from dibs.brokers.rabbitmq.gate.protocol import WorkOrder
 from dibs.brokers.rabbitmq.queues.consumer import receiver
 from dibs.model.headers import ON_LOST
 from dibs.model.keys import Keys, with_keys
@@ -57,7 +56,7 @@ def limited(**fields):
 def near_leader(world):
     """Return a consumer whose process is the leader, and that has no room."""
     consumer = gated(world.open())
-    until(lambda: consumer._participant.leader_knows_pauses)
+    until(lambda: consumer._participant.reporter.worker_state.seen > (0, 0))
     return consumer
 
 
@@ -129,21 +128,15 @@ def test_the_failure_of_a_lost_member_does_not_reach_its_flow(world, proxy, dist
         assert (held.message.id, last.status(), distant.dead("a", limit=1)) == (lost.message.id, "pending", [])
 
 
-@pytest.mark.parametrize("is_leader_old", [False, True])
-def test_the_outcome_of_a_limited_job_that_no_other_worker_has_taken_counts(world, proxy, distant, is_leader_old):
+def test_the_outcome_of_a_limited_job_that_no_other_worker_has_taken_counts(world, proxy, distant):
     other, consumer = near_leader(world), gated(distant)
     distant.send([limited()])
     (held,) = receive(consumer, 1)
     reset(proxy, consumer)
     consumer.settle([(held, retry(held))])
-    resolve = Participant._resolve_doubts
 
-    def without_verdict(participant, order):
-        resolve(participant, WorkOrder(order.number) if is_leader_old else order)
-
-    with patch.object(Participant, "_resolve_doubts", without_verdict):
-        proxy.accept()
-        until(lambda: is_settled(consumer))
+    proxy.accept()
+    until(lambda: is_settled(consumer))
 
     assert [each.message.attempt for each in receive(other, 1)] == [2]
 

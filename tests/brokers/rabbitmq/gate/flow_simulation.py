@@ -72,9 +72,6 @@ class FlowServer(Server):
     def worker(self, slots=1, takes=None):
         return FlowWorker(self, slots, takes)
 
-    def old_worker(self, slots=1):
-        return Worker(self, slots, None)
-
     def write(self, *written):
         self.log.ready.append(records.encode(written))
 

@@ -9,7 +9,7 @@ from dibs.brokers.rabbitmq.gate import protocol
 from dibs.brokers.rabbitmq.gate.consumer.worker_state import WorkerState
 from dibs.brokers.rabbitmq.gate.leader import backlog
 from dibs.brokers.rabbitmq.gate.leader.state import LeaderState
-from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, Offer, Question
+from dibs.brokers.rabbitmq.gate.protocol import PROTOCOL, Answer, CancelNotice, Offer, Question
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rabbitmq.ledger.entries import Merged
 from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp, new_stamp
@@ -144,8 +144,11 @@ class Server:
     def cancel(self, job_id):
         self.jobs.ready.append(CancelNotice([job_id], self._place()))
 
+    def send_question(self, topic, protocol=PROTOCOL):
+        self.reports.ready.append(transmit(Question("asker", "question", topic, protocol=protocol)))
+
     def ask(self, topic):
-        self.reports.ready.append(Question("asker", "", topic))
+        self.send_question(topic)
         self.run()
         return self.answers.pop()
 

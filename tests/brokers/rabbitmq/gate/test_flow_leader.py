@@ -17,7 +17,7 @@ from dibs.ledger.job_info import Progress
 from dibs.model.flows import problem_of
 from dibs.model.keys import with_keys
 from tests.brokers.rabbitmq.gate.flow_simulation import FlowServer, member
-from tests.brokers.rabbitmq.gate.simulation import SKIPPING
+from tests.brokers.rabbitmq.gate.simulation import SKIPPING, Worker
 
 
 @pytest.fixture
@@ -96,15 +96,15 @@ def test_lost_workers_are_counted_across_snapshots_and_leaders(server):
     assert worker.message("a").returns == 3
 
 
-def test_an_older_worker_gets_no_member_and_members_do_not_hold_up_its_jobs(server):
+def test_a_move_gets_no_member_and_members_do_not_hold_up_its_jobs(server):
     server.send(member("a", priority=9))
     server.run()
     server.enqueue("limited")
-    old = server.old_worker(2)
+    move = Worker(server, 2, "ready")
 
     server.run(1)
 
-    assert old.ids == ["limited"]
+    assert move.ids == ["limited"]
     assert server.ask("counts").counts == {"q": 1}
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from dibs import Dibs, Done, Limit
 from dibs.brokers.rabbitmq.gate.consumer.worker_state import WorkerState
-from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Offer, WorkOrder
+from dibs.brokers.rabbitmq.gate.protocol import PROTOCOL, Assignment, Hold, Offer, WorkOrder
 from dibs.brokers.rabbitmq.ledger import health as standstill
 from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 from dibs.model.keys import MAX_NAMES_BYTES, MAX_RUNNING, Keys
@@ -104,7 +104,7 @@ def test_the_fullest_report_still_fits_after_a_reconnect(keys, least):
     worker_state = WorkerState()
     while room := worker_state.report(Offer(room=100_000)).offer.room:
         jobs = [Assignment(new_token(), Hold(keys, is_over=True), job("q")) for _ in range(room)]
-        worker_state.accept(WorkOrder((1, worker_state.seen[1] + 1), jobs))
+        worker_state.accept(WorkOrder((1, worker_state.seen[1] + 1), jobs, protocol=PROTOCOL))
 
     worker_state.reconnect("inbox")
 

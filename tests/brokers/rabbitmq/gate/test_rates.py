@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dibs.brokers.gate import KeyChoice
 from dibs.brokers.rabbitmq.gate.flows import state as flow_state
 from dibs.brokers.rabbitmq.gate.leader import rate_state
-from dibs.brokers.rabbitmq.gate.protocol import LoggedRates, Question
+from dibs.brokers.rabbitmq.gate.protocol import EndWaits, LoggedRates
 from dibs.model.keys import MAX_RUNNING, Keys, RateOverride
 from tests.brokers.rabbitmq.gate.flow_simulation import FlowServer
 from tests.brokers.rabbitmq.gate.simulation import LIMITED, UNIQUE, Server
@@ -297,7 +297,7 @@ def test_a_resumed_key_stays_open_although_the_next_leader_reads_the_report_of_i
     server.run()
     worker.pause(HOUR)
     worker.finish()
-    server.reports.ready.append(Question("asker", "", "blockers", resume=KeyChoice("", LIMITED.limit, None)))
+    server.send_question(EndWaits(KeyChoice("", LIMITED.limit, None)))
     server.run(ticks)
     assert server.answers.pop().resumed == 1
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.rabbitmq.gate.decisions import reconciling
 from dibs.brokers.rabbitmq.gate.flows import releases as flow_releases
-from dibs.brokers.rabbitmq.gate.protocol import PlainAnswer, Question, RevisedJobs, Revision
+from dibs.brokers.rabbitmq.gate.protocol import EndWaits, PlainAnswer, RevisedJobs, Revision
 from dibs.brokers.rabbitmq.ledger.entries import Reconciled
 from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp
 from dibs.model.diagnostics import Unreconciled
@@ -135,19 +135,6 @@ def test_only_the_newest_code_counts_until_its_worker_stops(server):
     assert (limits(server), old.checked) == ({"slow"}, IDS)
 
 
-@pytest.mark.parametrize(("declared", "limit"), [(1, "api"), (10**18, "slow")])
-def test_a_worker_without_a_catalog_counts_if_it_is_newer(server, declared, limit):
-    old = server.old_worker(0)
-    offer = replace(old.offer(), declared=declared)
-    old.offer = lambda: offer
-    enqueue(server, HOURLY)
-
-    Deployed(server, LIMITED)
-    server.run(2)
-
-    assert limits(server) == {limit}
-
-
 def test_duplicates_of_a_new_unique_key_merge_into_the_oldest(server):
     enqueue(server, HOURLY)
     enqueue(server, UNIQUE, ["new"])
@@ -256,7 +243,7 @@ def test_an_ended_delay_outlasts_the_leader(server):
     enqueue(server, LIMITED, "ab", due=server.now + 1000)
     enqueue(server, LIMITED, "c")
 
-    server.reports.ready.append(transmit(Question("asker", "", "blockers", retry=["a", "c", "unknown"])))
+    server.send_question(EndWaits(["a", "c", "unknown"]))
     server.run()
 
     assert server.answers.pop().retried == ["a"]
@@ -285,7 +272,7 @@ def test_the_own_delay_of_a_paused_task_ends_while_its_pause_stays(server):
     server.worker()
     enqueue(server, LIMITED, "a", due=server.now + 3_600_000)
 
-    server.reports.ready.append(transmit(Question("asker", "", "blockers", retry=["a"])))
+    server.send_question(EndWaits(["a"]))
     server.run()
 
     assert (server.answers.pop().retried, server.starts) == (["a"], [])

@@ -8,7 +8,7 @@ import pytest
 
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState
 from dibs.brokers.rabbitmq.gate.consumer import reporter as reporting
-from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, Offer, WorkOrder
+from dibs.brokers.rabbitmq.gate.protocol import PROTOCOL, Assignment, Hold, Offer, WorkOrder
 from dibs.brokers.rabbitmq.queues.topology import Names
 from tests.support.waiting import job
 
@@ -37,7 +37,7 @@ def reporter():
 
 
 def order(number, *tokens):
-    return WorkOrder((1, number), [Assignment(token, Hold(None), job("a")) for token in tokens])
+    return WorkOrder((1, number), [Assignment(token, Hold(None), job("a")) for token in tokens], protocol=PROTOCOL)
 
 
 def answer(reporter, state):

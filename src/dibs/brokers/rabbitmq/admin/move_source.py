@@ -337,10 +337,7 @@ class GateSource:
         if membership_of(letter.headers) is None or not self._find_leader():
             return False
         links = self._flows.links(letter.id)
-        if links is None:
-            return False
-        # A leader of dibs 0.3.0 does not set `is_open`.
-        return links.is_open or any(count.status in {"pending", "dead"} for count in links.needed_by.counts)
+        return links is not None and links.is_open
 
     def close(self) -> None:
         """Resign, if this process became the leader."""

@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.amqp.election import CandidateLink
 from dibs.brokers.rabbitmq.gate.consumer.reporter import Reporter
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
-from dibs.brokers.rabbitmq.gate.protocol import Assignment, Offer, Report, WorkOrder
+from dibs.brokers.rabbitmq.gate.protocol import FOREIGN_LEADER, PROTOCOL, Assignment, Offer, Report, WorkOrder
 from dibs.errors import BrokerError, BrokerUnavailable
 
 #: Seconds that a takeover may last while its leader keeps sending orders, and between checks for errors.
@@ -47,7 +47,7 @@ class Drainer:
         self._offer = Offer(list(queues), takes=state, flows=flows)
         self._batch: list[Assignment] = []
         self._is_over = self._is_lost = False
-        self._last_order_at = 0.0
+        self._last_order_at, self._leader_protocol = 0.0, PROTOCOL
         self._news = asyncio.Event()
         #: The tokens of jobs that may already be stored elsewhere. The next move detects them by their `returns`.
         self.doubtful: set[str] = set()
@@ -79,6 +79,7 @@ class Drainer:
             self._batch += jobs
             self._offer = replace(self._offer, room=0)
         self._is_over, self._last_order_at = order.has_more is False, time.monotonic()
+        self._leader_protocol = order.protocol
         self._news.set()
 
     def on_connection(self, *, is_open: bool) -> None:
@@ -93,13 +94,15 @@ class Drainer:
     async def _take(self, _: AmqpConnection) -> list[Assignment]:
         self._offer, self._last_order_at = replace(self._offer, room=BATCH), time.monotonic()
         self._reporter.report_soon()
-        while not (self._batch or self._is_over):
+        while self._leader_protocol == PROTOCOL and not (self._batch or self._is_over):
             if error := self._link.error or self._leader.link.error:
                 raise error
             if self._is_lost or time.monotonic() - self._last_order_at > self._timeout:
                 raise BrokerUnavailable(f"{self._link.location} stopped answering while {_DOING}. Try again.")
             self._news.clear()
             await wait_at_most(self._news, _CHECK_INTERVAL)
+        if self._leader_protocol != PROTOCOL:
+            raise BrokerError(FOREIGN_LEADER.format(self._leader_protocol))
         async with asyncio.timeout(self._timeout):
             await self._reporter.flush()  # so that the batch is doubtful if this process is killed
         batch, self._batch = self._batch, []

@@ -17,7 +17,7 @@ from dibs.brokers.flows import records
 from dibs.brokers.gate import Blocker, GateReport, KeyChoice, LimitInfo, make_report
 from dibs.brokers.rabbitmq.amqp.publisher import PublishState, publish_confirmed
 from dibs.brokers.rabbitmq.gate.context import GateContext
-from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, FlowRead, MemberQuery, Question, Topic, to_jobs
+from dibs.brokers.rabbitmq.gate.protocol import Answer, CancelNotice, EndWaits, Topic, to_jobs
 from dibs.brokers.rabbitmq.gate.rpc_client import RpcClient
 from dibs.brokers.rabbitmq.ledger.entries import Dropped, Entry, LimitSet, RateSet
 from dibs.brokers.rabbitmq.queues.flow_log import log_batch
@@ -26,7 +26,7 @@ from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, LedgerUna
 from dibs.model.diagnostics import Unreconciled
 from dibs.model.headers import FLOW
 from dibs.model.keys import RateOverride
-from dibs.model.message import Message, new_id, now_ms
+from dibs.model.message import Message, now_ms
 from dibs.model.selection import Selection
 from dibs.process.closing import close_with
 from dibs.process.threads import resolve
@@ -81,7 +81,7 @@ class RabbitGate:
         report = make_report((), {}, self.overrides(), rates=self.context.control.rates)
         if not self._is_in_use():
             return report
-        answer = self._open_rpc_client().send(Question("", new_id(), "report"), timeout)
+        answer = self._open_rpc_client().ask("report", "", timeout)
         if answer is not None and answer.report is not None:
             report = answer.report
             if not report.is_full:
@@ -92,7 +92,7 @@ class RabbitGate:
         """Ask the leader why a job waits. See `Gate.blockers`."""
         self._read_control()
         answer = self.ask("blockers", self._resolve([job_id]).get(job_id, job_id)) if self._is_in_use() else None
-        return [] if answer is None else answer.blockers + answer.turns
+        return [] if answer is None else answer.blockers
 
     def overrides(self) -> dict[str, int]:
         """Return the limits that are set in the control stream. See `Gate.overrides`."""
@@ -122,14 +122,7 @@ class RabbitGate:
         """Have the leader end pauses. See `Gate.resume`."""
         if not self.is_in_use() and self._depth(self.context.names.gate_jobs) is None:
             return 0
-        choice = KeyChoice(self.context.names.namespace, name, key)
-        answer = self._command(Question("", new_id(), "blockers", resume=choice))
-        if answer.resumed is None:
-            raise UsageError(
-                f"Limit {name!r} was not resumed, because the worker that coordinates limited jobs has an older "
-                "version of dibs. Upgrade all workers, and try again."
-            )
-        return answer.resumed
+        return self._command(EndWaits(KeyChoice(self.context.names.namespace, name, key))).resumed
 
     def count(self) -> Answer | None:
         """Return the numbers of due gated jobs and of pending jobs, or None if no leader answers."""
@@ -181,7 +174,7 @@ class RabbitGate:
         if not ids or not self.is_in_use():
             return []
         parts = (list(ids[at : at + _NOTICE_IDS]) for at in range(0, len(ids), _NOTICE_IDS))
-        answers = [self._command(Question("", new_id(), "blockers", retry=part)) for part in parts]
+        answers = [self._command(EndWaits(part)) for part in parts]
         return [job_id for answer in answers for job_id in answer.retried]
 
     def find_unreconciled(self) -> list[Unreconciled]:
@@ -233,13 +226,9 @@ class RabbitGate:
         self._read_control()
         return self._is_in_use()
 
-    def ask(
-        self, topic: Topic, job_id: str = "", query: MemberQuery | None = None, read: FlowRead | None = None
-    ) -> Answer | None:
+    def ask(self, topic: Topic, job_id: str = "") -> Answer | None:
         """Return the leader's answer, or None if there is no leader."""
-        return self._open_rpc_client().send(
-            Question("", new_id(), topic, job_id, query, read=read), self.context.timeout
-        )
+        return self._open_rpc_client().ask(topic, job_id, self.context.timeout)
 
     def close(self) -> None:
         """Close the connection for questions."""
@@ -248,19 +237,19 @@ class RabbitGate:
         if rpc_client is not None:
             rpc_client.close()
 
-    def _command(self, question: Question) -> Answer:
+    def _command(self, command: EndWaits) -> Answer:
         """Have the leader change something. Without a worker, this process is the leader meanwhile."""
-        answer = self._open_rpc_client().send(question, self.context.timeout)
-        return _run_to_end(partial(self._command_as_leader, question)) if answer is None else answer
+        answer = self.ask(command)
+        return _run_to_end(partial(self._command_as_leader, command)) if answer is None else answer
 
-    def _command_as_leader(self, question: Question) -> Answer:
-        client, timeout, answer = self._open_rpc_client(), self.context.timeout, None
+    def _command_as_leader(self, command: EndWaits) -> Answer:
+        answer = None
         if (leader := self.stand_by()) is not None:
-            deadline = time.monotonic() + timeout
+            deadline = time.monotonic() + self.context.timeout
             with contextlib.closing(leader):
                 while answer is None and time.monotonic() < deadline:
                     time.sleep(_ECHO_INTERVAL)
-                    answer = client.send(question, timeout)
+                    answer = self.ask(command)
         if answer is None:
             raise BrokerUnavailable("No process coordinates unique and limited jobs. Start a worker, and try again.")
         return answer

@@ -1,7 +1,8 @@
 """The gate's messages other than jobs, in msgpack. Readers ignore unknown fields and unknown kinds.
 
-Workers of different versions exchange these messages, so the tags and the names of the fields must not change. A
-field `owner` has the random name of the leader's term.
+Two sides that differ in `protocol` exchange no job and no answer. A leader must still know all running jobs, so every
+protocol must decode any other's `Report`, `Gone`, `PROBE`, and empty orders and answers. Stored messages keep their
+tags and fields too. A field `owner` has the random name of the leader's term.
 """
 
 from __future__ import annotations
@@ -25,6 +26,13 @@ from dibs.model.keys import Keys, Terms
 from dibs.model.message import Message, new_id
 from dibs.schedules.registrations import Registration
 
+#: Raise it when a leader cannot work with the workers or programs of the last release.
+PROTOCOL = 1
+#: Why this process cannot work with a leader. It takes that leader's protocol.
+FOREIGN_LEADER = (
+    "The leader for unique jobs, limits and flows runs another version of dibs: it has protocol {}, and this process "
+    f"has {PROTOCOL}. Stop the workers of the other version. `dibs workers` shows their versions."
+)
 #: Seconds between reports, and between orders, while nothing happens.
 TICK = 1.0
 #: The AMQP property `type` of a leader's message in the log of flows.
@@ -32,7 +40,6 @@ LEADER_KIND = "dibs.owner"
 
 #: An order's number: the leader's term, and a count within that term.
 Number = tuple[int, int]
-Topic = Literal["counts", "report", "blockers", "links", "summary"]
 
 
 class _Fields(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -64,14 +71,14 @@ class Offer(_Fields, frozen=True):
     declared: int = 0
     #: Set by a move or a purge, which takes the waiting jobs in this state regardless of their keys.
     takes: PurgeState | None = None
-    #: It records the ends of jobs in the log of flows. Others, such as moves and older versions, get no such job.
+    #: It takes members of flows, and records their ends in the log of flows. False for a move.
     flows: bool = False
     #: The limits that have more than their number in `limits`.
     terms: dict[str, Terms] = {}
     #: In a strict order, the queues from which it takes jobs now, the most urgent first.
     strict: tuple[str, ...] = ()
-    #: Whether it answers `WorkOrder.batch`. None for a move, a purge and a worker of 0.3.0.
-    reconciles: bool | None = None
+    #: Whether it answers `WorkOrder.batch`.
+    reconciles: bool = False
     #: Its registration, and a count of its changes. Both are repeated until `WorkOrder.member_serial` has that count.
     member: Registration | None = None
     member_serial: int = 0
@@ -109,8 +116,9 @@ class Report(_Fields, frozen=True, tag="report"):
     outdated: list[str] = []
     #: The jobs in `ended` that have fanned out and cover their children.
     covering: list[str] = []
-    #: A random name that the worker keeps over its connections; "" before 0.7.0.
+    #: A unique name that the worker keeps over its connections. A stored report may lack it.
     worker: str = ""
+    protocol: int = 0
 
 
 class Gone(_Fields, frozen=True, tag="gone"):
@@ -181,8 +189,8 @@ class PlainAnswer(_Fields, frozen=True, tag="plain"):
     held: list[str]
 
 
-class WorkOrder(_Fields, frozen=True, tag="order"):
-    """The leader's message to one worker."""
+class WorkOrder(_Fields, frozen=True, tag="order", omit_defaults=False):
+    """The leader's message to one worker. It omits no field, because another protocol may have other defaults."""
 
     number: Number
     jobs: list[Assignment] = []
@@ -196,8 +204,8 @@ class WorkOrder(_Fields, frozen=True, tag="order"):
     over: list[str] = []
     #: For a worker with a strict order, the most urgent queue among those that `has_more` means.
     first: str = ""
-    #: The last `Offer.member_serial` that the leader has read, or 0. None for a leader of 0.3.0.
-    member_serial: int | None = None
+    #: The last `Offer.member_serial` that the leader has read, or 0.
+    member_serial: int = 0
     #: Which of the worker's tasks are the active version. Only after a change.
     standing: Standing | None = None
     #: Whether one of the worker's tasks may not be reconciled yet.
@@ -205,19 +213,26 @@ class WorkOrder(_Fields, frozen=True, tag="order"):
     #: Waiting jobs of one task to compare with its declaration, by token.
     batch: dict[str, Message] = {}
     plain_question: PlainQuestion | None = None
-    #: The tokens of `Report.lost` that have ended or gone to another worker. None for a leader before 0.7.0.
-    taken: list[str] | None = None
+    #: The tokens of `Report.lost` that have ended or gone to another worker.
+    taken: list[str] = []
+    protocol: int = 0
 
 
-class MemberQuery(_Fields, frozen=True):
-    """A question about flows. It comes with the topic "links", so that a leader of 0.3.0 answers at all."""
+class EndWaits(_Fields, frozen=True, tag="end-waits"):
+    """A command to end the delays of the jobs with these ids, or the pauses of these keys."""
+
+    of: list[str] | KeyChoice
+
+
+class MemberQuery(_Fields, frozen=True, tag="members"):
+    """A question about members of flows."""
 
     kind: Change | Literal["awaited"]
     #: Job ids, or the queue of a purge.
     names: list[str]
 
 
-class FlowRead(_Fields, frozen=True):
+class FlowRead(_Fields, frozen=True, tag="flows"):
     """A question about whole flows: for a list, for the flow of the job `name`, or for a page of members."""
 
     status: FlowStatus | None = None
@@ -246,18 +261,13 @@ class Question(_Fields, frozen=True, tag="question"):
     id: str
     topic: Topic
     job_id: str = ""
-    query: MemberQuery | None = None
-    #: With "blockers", so that a leader of 0.3.0 answers at all: the ids of the jobs whose delays must end.
-    retry: list[str] = []
-    #: Likewise, the keys whose pauses must end.
-    resume: KeyChoice | None = None
-    #: With "links", for the same reason.
-    read: FlowRead | None = None
+    protocol: int = 0
 
 
 class Answer(_Fields, frozen=True, tag="answer"):
     """The reply to a question. Only the field of its topic is set."""
 
+    #: "" for a question of another protocol, so that no program takes the empty fields for facts.
     id: str
     #: The due jobs that no worker has received, by queue.
     counts: dict[str, int] = {}
@@ -265,22 +275,19 @@ class Answer(_Fields, frozen=True, tag="answer"):
     blockers: list[Blocker] = []
     links: Links | None = None
     summary: FlowSummary | None = None
-    #: The blockers of the kind "fair", which version 0.2.0 cannot decode.
-    turns: list[Blocker] = []
-    #: With `counts`: the members of flows among them, and the pending jobs, which a leader of 0.3.0 does not count.
+    #: With `counts`: the members of flows among them, and the pending jobs, if their number is known.
     members: dict[str, int] = {}
     pending: dict[str, int] | None = None
     #: With `counts`: the tasks with a pass under way.
     unreconciled: list[Unreconciled] = []
-    #: The ids of `Question.retry` that were delayed.
+    #: The answers to `EndWaits`: the ids of the jobs that were delayed, and the number of pauses that have ended.
     retried: list[str] = []
-    #: The number of pauses that `Question.resume` has ended. None from a leader of 0.3.0.
-    resumed: int | None = None
+    resumed: int = 0
     #: The answers to a `MemberQuery`.
-    reach: int | None = None
+    reach: int = 0
     awaited: list[tuple[str, str]] = []
-    #: None from a leader of 0.3.0.
-    page: FlowPage | None = None
+    page: FlowPage = FlowPage()
+    protocol: int = 0
 
 
 class LogPart(_Fields, frozen=True, tag="part"):
@@ -311,10 +318,13 @@ class LoggedRates(_Fields, frozen=True, tag="paces"):
     ended: list[KeyPause] = []
 
 
+Topic = Literal["counts", "report", "blockers", "links", "summary"] | EndWaits | MemberQuery | FlowRead
 #: The messages that a leader stores in the log of flows.
 Logged = LogPart | Returns | LoggedRates
 Signal = Report | Gone | Barrier | CancelNotice | WorkOrder | Question | Answer | RevisedJobs | PlainAnswer | Logged
 _DECODER = msgspec.msgpack.Decoder(Signal)
+#: A cheap question. A leader of another protocol replies to it even if it cannot decode the real one.
+PROBE = Question("", "probe", "blockers", protocol=PROTOCOL)
 
 
 def decode(body: bytes) -> Signal | None:

@@ -12,8 +12,9 @@ from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection, resolve
 from dibs.brokers.rabbitmq.amqp.link import AmqpLink
 from dibs.brokers.rabbitmq.amqp.probe import Probe
 from dibs.brokers.rabbitmq.amqp.publisher import publish_confirmed
+from dibs.brokers.rabbitmq.gate import protocol
 from dibs.brokers.rabbitmq.gate.inbox import open_inbox
-from dibs.brokers.rabbitmq.gate.protocol import TICK, Answer, Question, Signal, Topic, to_reports
+from dibs.brokers.rabbitmq.gate.protocol import PROTOCOL, TICK, Answer, EndWaits, Question, Signal, Topic
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.model.message import new_id
@@ -33,12 +34,12 @@ class RpcClient:
 
     def ask(self, topic: Topic, job_id: str, timeout: float) -> Answer | None:
         """Return the leader's answer, or None if there is no leader. Raises a `BrokerError` otherwise."""
-        return self.send(Question("", new_id(), topic, job_id), timeout)
-
-    def send(self, question: Question, timeout: float) -> Answer | None:
-        """Like `ask`. The question gets this client's inbox."""
-        run = self.link.run if question.retry or question.resume else self.link.repeat
-        return run(partial(self._ask, question), timeout, "asking about unique and limited jobs")
+        question = Question("", new_id(), topic, job_id, PROTOCOL)
+        run = self.link.run if isinstance(topic, EndWaits) else self.link.repeat
+        answer = run(partial(self._ask, question), timeout, "asking about unique and limited jobs")
+        if answer is not None and answer.protocol != PROTOCOL:
+            raise BrokerError(protocol.FOREIGN_LEADER.format(answer.protocol))
+        return answer
 
     def close(self) -> None:
         """Disconnect."""
@@ -56,8 +57,9 @@ class RpcClient:
             resolve(answer, None)
 
     def _on_signal(self, signal: Signal) -> None:
-        if isinstance(signal, Answer) and signal.id in self._pending:
-            resolve(self._pending[signal.id], signal)
+        for question_id, answer in self._pending.items():
+            if isinstance(signal, Answer) and (signal.id == question_id or signal.protocol != PROTOCOL):
+                resolve(answer, signal)
 
     async def _ask(self, question: Question, connection: AmqpConnection) -> Answer | None:
         self._check_alarm()
@@ -78,13 +80,15 @@ class RpcClient:
         while question.id in self._pending:
             depth = await self._probe.depth(connection, self._names.gate_reports)
             if depth is None:  # there is no gate, so nothing waits
-                self._on_signal(Answer(question.id, pending={}, resumed=0))
+                self._on_signal(Answer(question.id, pending={}, protocol=PROTOCOL))
                 return
             if not depth[1]:
                 return
-            if not question.inbox:
-                question = replace(question, inbox=await self._open_inbox(connection))
-                await publish_confirmed(connection, [to_reports(question, self._names)])
+            if question.inbox:
+                sent = replace(protocol.PROBE, inbox=question.inbox)
+            else:
+                sent = question = replace(question, inbox=await self._open_inbox(connection))
+            await publish_confirmed(connection, [protocol.to_reports(sent, self._names)])
             await asyncio.sleep(TICK)
 
     async def _open_inbox(self, connection: AmqpConnection) -> str:

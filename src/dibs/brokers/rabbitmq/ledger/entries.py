@@ -269,7 +269,7 @@ class Reconciled(msgspec.Struct, frozen=True, tag=35, array_like=True):
     declaration: str
     #: Whether the task gives its jobs any key.
     is_gated: bool
-    #: Version 0.4.0 neither writes nor reads it, and means all queues.
+    #: The entries of 0.4.0 lack it, and mean all queues.
     queue: str = ""
 
 
@@ -303,7 +303,7 @@ class ReleaseSeen(msgspec.Struct, frozen=True, tag=45, array_like=True):
 
 
 class FanOut(Settled, frozen=True, tag=41, array_like=True):
-    """A run fanned out. It has a kind of its own, because older readers take an unknown outcome for a cancel."""
+    """A run fanned out."""
 
     @property
     def is_final(self) -> bool:

@@ -2,7 +2,7 @@
 
 A redelivery does not tell a death from a requeue. So workers greet each other through their ping queues as they
 come and go. If the server counts fewer workers than expected, each checks the next queue in the order of the names.
-Nothing is stored: a death is not logged if no other worker runs, or if the dead worker was too old to greet.
+Nothing is stored: a death is not logged if no other worker runs.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ class Peers:
     async def _count(self, connection: AmqpConnection) -> None:
         """Count the workers while there are others. Checking their queues instead would fill the server's log."""
         channel, checked = None, None
-        strangers = 0  # consumers that do not greet, such as older workers
+        strangers = 0  # consumers that do not greet, such as those outside a worker
         while self._others and connection.is_open:
             with contextlib.suppress(exceptions.ChannelClosedByBroker):  # the shared queue's node is down
                 if channel is None or not channel.is_open:

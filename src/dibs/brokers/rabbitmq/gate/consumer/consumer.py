@@ -115,11 +115,10 @@ class GatedConsumer(RabbitConsumer):
         free, stopped = split_paused([each for each in received if each.receipt not in cancelled], pauses, now)
         if not stopped:
             return received
-        # Such a leader sends a job only while it has not read the pause, or has already read its end.
-        is_race = self._participant is not None and self._participant.leader_knows_pauses
         outcomes = []
         for each, pause in stopped:
-            longest = min(TICK, _PAUSE_DELAY) if is_race and each.receipt.is_gated else _PAUSE_DELAY
+            # The leader sends a job only while it has not read the pause, or has already read its end.
+            longest = min(TICK, _PAUSE_DELAY) if each.receipt.is_gated else _PAUSE_DELAY
             until = next_check(pause, now, longest)
             outcomes.append((each, RetryIn((until - now) / 1000, mark_pause_delay(each.message, until))))
         with contextlib.suppress(ReceiptLost):  # the server has requeued those

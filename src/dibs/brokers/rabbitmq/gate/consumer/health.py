@@ -1,6 +1,6 @@
 """Reports why a worker starts no unique or limited job: once in the log, and in pings.
 
-The gate works if a leader sends orders. Until then, an error of either of its two connections is the cause.
+The gate works if a leader of its protocol sends orders. Without orders, an error of its two connections is the cause.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import time
 
 from dibs.brokers.rabbitmq.amqp.election import CandidateLink
 from dibs.brokers.rabbitmq.amqp.link import AmqpLink
-from dibs.brokers.rabbitmq.gate.protocol import TICK
+from dibs.brokers.rabbitmq.gate.protocol import FOREIGN_LEADER, TICK
 from dibs.brokers.rabbitmq.ledger.health import Standstill
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
 
@@ -46,6 +46,10 @@ class GateHealth:
         standstill = Standstill(_PART, _CANNOT_START, self._shown, self._is_silent)
         self._watched.append((standstill, link))
         standstill.watch(link)
+
+    def on_foreign_order(self, protocol: int) -> None:
+        """Report that the leader has another protocol, until `on_order`."""
+        self._watched[0][0].report(FOREIGN_LEADER.format(protocol))
 
     def on_order(self, *, held: int, is_full: bool) -> None:
         """Record that the gate works. See `WorkerState` for the arguments."""

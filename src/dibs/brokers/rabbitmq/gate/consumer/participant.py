@@ -24,7 +24,7 @@ from dibs.brokers.rabbitmq.gate.consumer.health import GateHealth
 from dibs.brokers.rabbitmq.gate.consumer.reporter import Reporter
 from dibs.brokers.rabbitmq.gate.context import GateContext
 from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
-from dibs.brokers.rabbitmq.gate.protocol import TICK, Assignment, Offer, Report, WorkOrder
+from dibs.brokers.rabbitmq.gate.protocol import PROTOCOL, TICK, Assignment, Offer, Report, WorkOrder
 from dibs.brokers.rabbitmq.queues.consumer.flow_outcomes import join_ends
 from dibs.brokers.rabbitmq.queues.consumer.held import GatedReceipt, HeldMessage, Replacement, key_of
 from dibs.brokers.rabbitmq.queues.consumer.mailbox import DeliveryMailbox
@@ -92,8 +92,6 @@ class Participant:
         self._outcomes = OutcomeBatcher(context.producer, self._advance_all, lambda: len(self._receipts))
         self._leader: GateLeader | None = None
         self.reconciler: ReconcilerHooks | None = None
-        #: Whether the leader keeps the jobs of paused tasks, which one of 0.3.0 does not.
-        self.leader_knows_pauses = False
         self.reporter = Reporter(context, self)
         self._worker_state = self.reporter.worker_state
         self.link = CandidateLink(context.address, "gate-worker", self.reporter.serve)
@@ -172,7 +170,7 @@ class Participant:
         with self._lock:
             self._reported_room, self._reported_strict = self._room, self._strict
             offer = replace(self._declared, queues=queues, room=self._room, flows=True, strict=self._reported_strict)
-        return replace(offer, reconciles=False) if self.reconciler is None else self.reconciler.complete(offer)
+        return offer if self.reconciler is None else self.reconciler.complete(offer)
 
     def on_connection(self, *, is_open: bool) -> None:
         if not is_open:
@@ -210,8 +208,10 @@ class Participant:
                     asyncio.get_running_loop().call_later(PICKUP_TIMEOUT, self._check_pickup, now)
 
     def on_order(self, order: WorkOrder, jobs: Sequence[Assignment]) -> None:
+        if order.protocol != PROTOCOL:
+            self._health.on_foreign_order(order.protocol)
+            return
         now, had_backlog, first = time.monotonic(), self.has_backlog, self._first
-        self.leader_knows_pauses = order.member_serial is not None
         if self.reconciler is not None:
             self.reconciler.on_order(order, self)
         self._health.on_order(held=len(self._worker_state.holds), is_full=self._worker_state.is_full)
@@ -311,9 +311,7 @@ class Participant:
 
     def _resolve_doubts(self, order: WorkOrder) -> None:
         """Drop the outcomes of the jobs that the worker has lost for good, and store those of the regained ones."""
-        if order.taken is None:  # an older leader never says that a job is gone
-            self._worker_state.lost -= self._doubtful
-        elif dropped := [self._receipts[token] for token in self._doubtful.intersection(order.taken)]:
+        if dropped := [self._receipts[token] for token in self._doubtful.intersection(order.taken)]:
             ids = ",".join(receipt.key[1] for receipt in dropped[:10] if receipt.key)
             _log.warning(
                 "Jobs ended after the broker took them back; outcomes dropped. count=%d jobs=%s", len(dropped), ids

@@ -18,7 +18,7 @@ from pika import exceptions
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.gate.protocol import Offer, PlainAnswer, PlainQuestion, RevisedJobs, Revision, WorkOrder
 from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
-from dibs.brokers.reconciling import Standing, find_standing
+from dibs.brokers.reconciling import find_standing
 from dibs.errors import DibsError
 from dibs.model.message import Message
 from dibs.schedules.live_workers import tags_of
@@ -45,7 +45,7 @@ class RabbitReconciler:
         self.standing = find_standing(member, ())
         self._is_closed = False
         #: `WorkOrder.member_serial` and `WorkOrder.has_pass` of the last order.
-        self._last_order: tuple[int | None, bool] = 0, True
+        self._last_order = 0, True
         #: The newest batch, and the one that the worker has taken.
         self._arrived: deque[dict[str, Message]] = deque(maxlen=1)
         self._taken: dict[str, Message] = {}
@@ -58,8 +58,8 @@ class RabbitReconciler:
 
     @property
     def _is_known(self) -> bool:
-        """Whether the leader has this worker's catalog, or is too old to need it."""
-        return self._last_order[0] in {None, self._declared[1]}
+        """Whether the leader has this worker's catalog."""
+        return self._last_order[0] == self._declared[1]
 
     @property
     def is_caught_up(self) -> bool:
@@ -69,7 +69,7 @@ class RabbitReconciler:
     def update(self, member: Registration) -> None:
         self._declared = replace(member, declared=b""), self._declared[1] + 1
         self._show_tags(member)
-        if self._join() is None or self._last_order[0] is None:
+        if self._join() is None:
             self.standing = find_standing(member, ())
         self.report()
 
@@ -105,10 +105,8 @@ class RabbitReconciler:
 
     def on_order(self, order: WorkOrder, participant: Participant) -> None:
         last_order = order.member_serial, order.has_pass
-        if order.standing is not None and (standing := self._by_queue(order.standing)) != self.standing:
-            self.standing = standing
-        elif order.member_serial is None and self._last_order[0] is not None:  # a leader of 0.3.0 has taken over
-            self.standing = find_standing(self._declared[0], ())
+        if order.standing is not None and order.standing != self.standing:
+            self.standing = order.standing
         if order.batch:
             self._arrived.append(order.batch)
         if order.batch or order.standing is not None or last_order != self._last_order:
@@ -117,13 +115,6 @@ class RabbitReconciler:
         if order.plain_question is not None and (self._answering is None or self._answering.done()):
             with contextlib.suppress(DibsError):  # closed meanwhile
                 self._answering = self._receiver.link.begin(partial(self._answer, order.plain_question, participant))
-
-    def _by_queue(self, standing: Standing) -> Standing:
-        """A leader of 0.4.0 supersedes a task in all queues."""
-        if standing.overruled:
-            return standing
-        tasks, queues = standing.overruled_tasks, self._declared[0].queues
-        return replace(standing, overruled={(task, queue): tasks[task] for task in tasks for queue in queues})
 
     async def _answer(self, question: PlainQuestion, participant: Participant, connection: AmqpConnection) -> None:
         receiver, empty = self._receiver, set()

@@ -44,7 +44,7 @@ class Recipient(Protocol):
         ...
 
     def on_order(self, order: WorkOrder, jobs: Sequence[Assignment]) -> None:
-        """Handle the new jobs of an accepted order."""
+        """Handle the new jobs of an accepted order. If it has another protocol, there are none."""
         ...
 
     def on_connection(self, *, is_open: bool) -> None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import socket
 from collections.abc import Callable, Iterable
 
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.rabbitmq.gate.protocol import Assignment, Hold, KeyPause, Number, Offer, Report, WorkOrder
+from dibs.brokers.rabbitmq.gate.protocol import PROTOCOL, Assignment, Hold, KeyPause, Number, Offer, Report, WorkOrder
 from dibs.brokers.rabbitmq.queues.gate_stamp import new_token
 
 #: The largest report. Amazon MQ allows messages of 512 KiB by default.
@@ -33,7 +35,9 @@ class WorkerState:
         self._outdated: set[str] = set()
         self._covering: set[str] = set()
         self._on_confirmed: dict[str, Callable[[], None]] = {}
-        self._name, self._serial = new_token(), 0
+        self._name, self._serial = f"{socket.gethostname()}:{os.getpid()}/{new_token()}", 0
+        #: The last order came from a leader of another protocol, so the reports ask for nothing.
+        self._has_foreign_leader = False
         self._declined: list[str] = []
         #: See `Report.lost`.
         self.lost: set[str] = set()
@@ -52,9 +56,12 @@ class WorkerState:
         """Return the jobs of an order that are new here, or None if it is a late order of a former leader."""
         if order.number <= self.seen:
             return None
-        self.seen = order.number
-        self.lost.difference_update(order.regained)
+        self.seen, self._has_foreign_leader = order.number, order.protocol != PROTOCOL
         jobs = [job for job in order.jobs if job.token not in self.holds and job.token not in self.ended]
+        if self._has_foreign_leader:
+            self._declined += [job.token for job in jobs]
+            return []
+        self.lost.difference_update(order.regained)
         self.holds.update((job.token, job.hold) for job in jobs)
         return jobs
 
@@ -109,6 +116,7 @@ class WorkerState:
     def report(self, offer: Offer) -> Report:
         """Return the next report."""
         self._serial += 1
+        offer = Offer() if self._has_foreign_leader else offer
         declined, self._declined = self._declined, []
         report = Report(
             self.inbox,
@@ -124,6 +132,7 @@ class WorkerState:
             outdated=list(self._outdated),
             covering=list(self._covering),
             worker=self._name,
+            protocol=PROTOCOL,
         )
         room = offer.room if offer.takes else min(offer.room, _count_fitting(report))
         self.is_full = room == 0 < offer.room

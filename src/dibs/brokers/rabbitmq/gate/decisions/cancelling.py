@@ -29,7 +29,7 @@ class GateCanceller:
                 self.cancel(job, now)
 
     def apply_requests(self, now: int) -> None:
-        """Apply the control stream, which also covers retries and the cancel requests of older versions."""
+        """Apply the control stream, which also covers retries and the requests whose notices were lost."""
         ids = self._lifecycle.take_unchecked()
         if self._checked != self._control.place:
             self._checked = self._control.place

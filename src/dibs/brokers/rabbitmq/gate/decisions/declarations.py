@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-
-from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer, WorkerRegistry
+from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.reconciling import Precedence, mark_disputed
-from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import TaskEntry, unpack_catalog
 
 #: A task and a queue.
@@ -48,7 +45,7 @@ class Declarations:
         )
         pairs = self._waiting.union((name, task.queue) for tasks in catalogs for name, task in tasks.items())
         self.tasks = {}
-        for name, queue in pairs - self._find_rolled_back(pairs, registrations.values()):
+        for name, queue in pairs:
             task = precedence.find(name, queue)
             able = next((peer.code.standing for peer in registrations if peer.may_reconcile(name, queue)), None)
             if task is not None and task.declaration is not None and able is not None:
@@ -59,20 +56,3 @@ class Declarations:
         """Return all queues in which the same declaration counts as for this pair."""
         task = self._precedence.find(*pair)
         return set() if task is None else set(self._precedence.queues(pair[0], task))
-
-    def has_old_order(self, limit: str) -> bool:
-        """Return whether a worker of 0.3.0 has this ordered limit. It has recorded no declaration."""
-        offers = (peer.report.offer for peer in self._old_workers())
-        return any(limit in offer.terms and offer.terms[limit].is_ordered for offer in offers)
-
-    def _find_rolled_back(self, pairs: Collection[Pair], registrations: Collection[Registration]) -> set[Pair]:
-        """Return the pairs whose queue has a newer worker of 0.3.0. Its catalog is unknown."""
-        found: set[Pair] = set()
-        for peer in self._old_workers():
-            offer = peer.report.offer
-            newer = Precedence(each for each in registrations if each.started >= offer.declared // 1_000_000)
-            found.update(pair for pair in pairs if pair[1] in offer.queues and newer.find(*pair) is None)
-        return found
-
-    def _old_workers(self) -> list[Peer]:
-        return [peer for peer in self._registry.peers.values() if peer.report.offer.reconciles is None]

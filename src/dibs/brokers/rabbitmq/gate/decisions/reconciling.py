@@ -181,7 +181,7 @@ class Passes:
         # Without the control stream, every leader would take each order for a new one.
         if self._has_ledger and queue == entry.queue and _is_gated(entry) and not (last and last.is_gated):
             self._lifecycle.step.newly_gated.append(task)
-            if entry.debounce or (entry.is_ordered and not self._declarations.has_old_order(entry.limit_name)):
+            if entry.debounce or entry.is_ordered:
                 self._plain.add(pair, now)
         # Without an earlier declaration, the keys show every change but one of tags, costs or private arguments.
         has_record = last is not None or task in control.reconciled

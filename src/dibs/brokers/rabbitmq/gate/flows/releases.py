@@ -258,7 +258,7 @@ class Releases:
         return [step for step in listed if step.job not in self._held_back]
 
     def _tokens(self, steps: Collection[Step], calls: Mapping[str, Message]) -> dict[str, str]:
-        """Return the token of each job's version. Leaders of 0.3.0 derive the same, unless its id is reused."""
+        """Return the token of each job's version. Stored reports have it, so every leader must derive the same."""
         if not steps:
             return {}
         names = find_names(self._database, {call.id for call in calls.values()})

@@ -12,7 +12,7 @@ from dibs.brokers.contract import PurgeState
 from dibs.brokers.flows.contract import Change, FlowSummary, Links, Member
 from dibs.brokers.rabbitmq.gate.flows.listing import unpack
 from dibs.brokers.rabbitmq.gate.operations import RabbitGate
-from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowPage, FlowRead, MemberQuery
+from dibs.brokers.rabbitmq.gate.protocol import Answer, FlowPage, FlowRead, MemberQuery, Topic
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.ledger.flow_info import FlowInfo, FlowStatus
 
@@ -31,21 +31,22 @@ class RabbitFlows:
 
     def links(self, job_id: str) -> Links | None:
         """Ask the leader for a job's inputs and dependents. See `Flows.links`."""
-        return self._ask(job_id).links
+        return self._ask("links", job_id).links
 
     def awaited(self, job_id: str) -> list[tuple[str, str]]:
         """Ask the leader which jobs a pending job waits for now. See `Flows.awaited`."""
-        return self._ask(query=MemberQuery("awaited", [job_id])).awaited
+        return self._ask(MemberQuery("awaited", [job_id])).awaited
 
     def reach(self, change: Change, ids: Collection[str]) -> int:
         """See `Flows.reach`. If the ids need several questions, a job may count once in each."""
         listed = list(ids)
         most = _QUERY_BYTES // (2 + max((len(each.encode()) for each in listed), default=0))
-        return sum(self._reach(MemberQuery(change, listed[at : at + most])) for at in range(0, len(listed), most))
+        queries = (MemberQuery(change, listed[at : at + most]) for at in range(0, len(listed), most))
+        return sum(self._ask(query).reach for query in queries)
 
     def reach_of_purge(self, queue: str, states: Collection[PurgeState]) -> int:
         """See `Flows.reach_of_purge`. Delayed jobs cannot be purged."""
-        return self._reach(MemberQuery("purge", [queue])) if "ready" in states else 0
+        return self._ask(MemberQuery("purge", [queue])).reach if "ready" in states else 0
 
     def summary(self, *, is_thorough: bool = False) -> FlowSummary:
         """Ask the leader for its counts. Without a leader, only `unread` is known. See `Flows.summary`."""
@@ -79,28 +80,21 @@ class RabbitFlows:
     def _read(self, read: FlowRead) -> FlowPage:
         deadline = time.monotonic() + min(_TAKEOVER_TIMEOUT, self._context.timeout)
         while True:
-            page = self._ask(read=read).page
-            if page is None:
-                raise BrokerError("A worker of dibs 0.3.0 coordinates the flows, and cannot list them.")
+            page = self._ask(read).page
             if page.is_ready:
                 return page
             if time.monotonic() >= deadline:
                 raise BrokerBusy("A worker has taken over the flows, and is still reading them. Try again.")
             time.sleep(_CHECK_INTERVAL)
 
-    def _reach(self, query: MemberQuery) -> int:
-        if (reach := self._ask(query=query).reach) is None:
-            raise BrokerError("A worker of dibs 0.3.0 coordinates the flows, and cannot count the affected jobs.")
-        return reach
-
-    def _ask(self, job_id: str = "", *, query: MemberQuery | None = None, read: FlowRead | None = None) -> Answer:
+    def _ask(self, topic: Topic, job_id: str = "") -> Answer:
         unread, readers = self._measure_log()
         if not (unread or readers):
-            return Answer("", reach=0, page=FlowPage())
-        if not readers or (answer := self._gate.ask("links", job_id, query, read)) is None:
+            return Answer("")
+        if not readers or (answer := self._gate.ask(topic, job_id)) is None:
             raise BrokerError(
                 f"No worker reads the log of flows, {self._context.names.flow_log!r}, so flows stand still. "
-                "Start a worker, and stop all workers of dibs 0.2.0."
+                "Start a worker."
             )
         return answer
 

@@ -18,7 +18,7 @@ from dibs.brokers.rabbitmq.gate.flows.state import FlowState
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob, GateBacklog
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
-from dibs.brokers.rabbitmq.gate.protocol import Answer, MemberQuery, Question
+from dibs.brokers.rabbitmq.gate.protocol import Answer, EndWaits, FlowRead, MemberQuery, Question
 from dibs.brokers.rabbitmq.ledger.control import ControlState
 from dibs.brokers.rates import RateState
 from dibs.model.pauses import in_force
@@ -53,36 +53,32 @@ class Answers:
         self._reported_numbers: object = None
 
     def answer(self, question: Question, now: int, *, is_full: bool) -> Answer:
-        """Answer a question."""
-        match question.topic:
+        """Answer a question that is not a command."""
+        assert not isinstance(question.topic, EndWaits)
+        match topic := question.topic:
             case "counts":
                 return self._count(question.id, now)
             case "report":
                 report = self._make_report(now)
                 return Answer(question.id, report=msgspec.structs.replace(report, is_full=is_full))
             case "blockers":
-                blockers = self._find_blockers(question.job_id, now)
-                turns = [each for each in blockers if each.kind == "fair"]
-                return Answer(question.id, blockers=[each for each in blockers if each not in turns], turns=turns)
+                return Answer(question.id, blockers=self._find_blockers(question.job_id, now))
             case "links":
-                return self._answer_links(question, now)
+                names = self._flows.find([question.job_id])
+                links = self._flows.table.links(names[-1]) if names else None
+                return Answer(question.id, links=links and links_with_ids(links))
+            case FlowRead():
+                return Answer(question.id, page=self._flows.describe(topic, now))
+            case MemberQuery():
+                return self._answer_query(question.id, topic, now)
             case "summary":
                 return Answer(question.id, summary=self._flows.summary())
             case _:
-                assert_never(question.topic)
+                assert_never(topic)
 
     def forget_report(self) -> None:
         """Make the next report show a change that an operator has made."""
         self._reported_numbers = None
-
-    def _answer_links(self, question: Question, now: int) -> Answer:
-        if question.read is not None:
-            return Answer(question.id, page=self._flows.describe(question.read, now))
-        if question.query is not None:
-            return self._answer_query(question.id, question.query, now)
-        names = self._flows.find([question.job_id])
-        links = self._flows.table.links(names[-1]) if names else None
-        return Answer(question.id, links=links and links_with_ids(links))
 
     def _answer_query(self, question_id: str, query: MemberQuery, now: int) -> Answer:
         flows, table = self._flows, self._flows.table

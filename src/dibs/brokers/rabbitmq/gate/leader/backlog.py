@@ -38,7 +38,7 @@ _EMPTY: dict[str, Any] = {}
 
 
 def flow_lane(queue: str) -> str:
-    """Return the waitlist's name for a queue's members of flows. They wait apart: older workers cannot run them."""
+    """Return the waitlist's name for a queue's members of flows. They wait apart: a move does not take them."""
     return f"{queue}{LANE}flows"
 
 

@@ -128,7 +128,7 @@ def _choose(workers: Sequence[Peer], message: Message) -> Peer:
     """Return the worker with the most room, if possible among those that have the job's task."""
 
     def rank(peer: Peer) -> tuple[bool, int]:
-        if peer.code.standing is None:  # a worker of 0.3.0 does not tell its tasks
+        if peer.code.standing is None:  # it has not told this leader its tasks
             return message.unknown_since is None, peer.room
         return message.task not in peer.code.standing.elsewhere, peer.room
 

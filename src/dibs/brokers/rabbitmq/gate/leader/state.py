@@ -6,6 +6,7 @@ and merges nothing until `decisions/takeover.py` is complete.
 
 from __future__ import annotations
 
+import logging
 from typing import assert_never
 
 from msgspec.structs import replace
@@ -30,10 +31,13 @@ from dibs.brokers.rabbitmq.gate.leader.dispatch import Dispatcher
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Limits, Waitlist
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import Peer, WorkerRegistry
 from dibs.brokers.rabbitmq.gate.protocol import (
+    PROTOCOL,
     Answer,
     Barrier,
     CancelNotice,
+    EndWaits,
     Gone,
+    Offer,
     PlainAnswer,
     Question,
     Report,
@@ -46,6 +50,12 @@ from dibs.brokers.rabbitmq.queues.gate_stamp import Stamp, new_token
 from dibs.model.keys import Keys
 from dibs.model.message import Message
 from dibs.model.pauses import in_force
+
+_log = logging.getLogger("dibs.rabbitmq")
+_FOREIGN = (
+    "This leader gives no jobs or answers to another version of dibs. Stop the workers and programs of that version. "
+    "`dibs workers` shows the versions. peer=%s queues=%s peer_protocol=%d protocol=%d"
+)
 
 
 class LeaderState:
@@ -89,11 +99,21 @@ class LeaderState:
         )
         #: Ticks since the last message from the queue of reports.
         self._silence = 0
+        #: The peers of other protocols that the log has named.
+        self._foreign: set[tuple[str, int]] = set()
 
     def on_report(self, signal: Signal | None, receipt: object) -> None:
         """Handle a message from the queue of reports."""
         self._silence = 0
         match signal:
+            case Report() if signal.protocol != PROTOCOL:
+                if 0 < self.registry.term == signal.seen[0]:  # otherwise its worker may have stopped long ago
+                    self._log_foreign(signal.worker or signal.inbox, signal.offer.queues, signal.protocol)
+                self._reports.on_report(replace(signal, offer=Offer()), receipt)
+            case Question() if signal.protocol != PROTOCOL:
+                self._log_foreign("program", [], signal.protocol)
+                self._step.acknowledged.append(receipt)
+                self._step.to_inboxes.append((signal.inbox, Answer("")))
             case Report():
                 self._reports.on_report(signal, receipt)
             case Gone():
@@ -106,6 +126,11 @@ class LeaderState:
             case _:
                 self._step.acknowledged.append(receipt)
                 self.takeover.on_signal(signal)
+
+    def _log_foreign(self, peer: str, queues: list[str], protocol: int) -> None:
+        if (peer, protocol) not in self._foreign:
+            self._foreign.add((peer, protocol))
+            _log.warning(_FOREIGN, peer, ",".join(queues), protocol, PROTOCOL)
 
     def on_job(self, message: Message, stamp: Stamp, receipt: object, redeliveries: int = 0) -> None:
         """Handle a job from the queue of jobs."""
@@ -201,6 +226,7 @@ class LeaderState:
                 step.to_reports.append(Gone(peer.inbox))
             else:
                 step.to_inboxes.append((peer.inbox, self._judge_lost(peer, order) if peer.report.lost else order))
+        step.to_inboxes = [(inbox, replace(signal, protocol=PROTOCOL)) for inbox, signal in step.to_inboxes]
         return step
 
     def _judge_lost(self, peer: Peer, order: WorkOrder) -> WorkOrder:
@@ -266,9 +292,9 @@ class LeaderState:
                         self._defer_again(work, now)
                     else:
                         self._dispatcher.select(work.peer, now, is_full=is_full, gains_room=self._step.drops_copies)
-                case Asked() if work.question.retry or work.question.resume:
-                    self._step.to_inboxes.append((work.question.inbox, self._end_waits(work.question, now)))
-                    self._step.acknowledged.append(work.receipt)
+                case Asked(Question(inbox, question_id, EndWaits() as command), receipt):
+                    self._step.to_inboxes.append((inbox, self._end_waits(question_id, command, now)))
+                    self._step.acknowledged.append(receipt)
                 case Asked():
                     questions.append(work.question)
                     self._step.acknowledged.append(work.receipt)
@@ -276,15 +302,15 @@ class LeaderState:
                     assert_never(work)
         return questions
 
-    def _end_waits(self, command: Question, now: int) -> Answer:
+    def _end_waits(self, question_id: str, command: EndWaits, now: int) -> Answer:
         self._answers.forget_report()
-        if command.resume is None:
-            return Answer(command.id, retried=self._rewriter.make_due(command.retry, now))
+        if isinstance(command.of, list):
+            return Answer(question_id, retried=self._rewriter.make_due(command.of, now))
         jobs = (job.keys for job in self._lifecycle.backlog.jobs.values())
-        keys = command.resume.among(self.flows.limiter.find_paused(now), jobs)
+        keys = command.of.among(self.flows.limiter.find_paused(now), jobs)
         self.flows.limiter.resume(keys)
         self._lifecycle.waitlist.reconsider(*keys)
-        return Answer(command.id, resumed=len(keys))
+        return Answer(question_id, resumed=len(keys))
 
     def _defer_again(self, work: Change | Draining, now: int) -> None:
         self._step.next_at = now

@@ -14,6 +14,7 @@ from dibs.brokers.contract import PREFETCH_BYTES
 from dibs.brokers.rabbitmq.gate.leader.backlog import flow_lane
 from dibs.brokers.rabbitmq.gate.leader.waitlist import Waitlist
 from dibs.brokers.rabbitmq.gate.protocol import (
+    PROTOCOL,
     Assignment,
     Hold,
     Number,
@@ -142,12 +143,9 @@ class WorkerRegistry:
         return self.term > 0 and all(peer.report.seen[0] == self.term for peer in self.peers.values())
 
     def available(self) -> list[Peer]:
-        """Return the peers that may get jobs."""
-        return [
-            peer
-            for peer in self.peers.values()
-            if peer.report.seen[0] == self.term and peer.silence < _QUIET and not peer.is_gone
-        ]
+        """Return the peers that may get jobs. Those of other protocols must not even hear that no job is left."""
+        peers = (peer for peer in self.peers.values() if peer.report.protocol == PROTOCOL and not peer.is_gone)
+        return [peer for peer in peers if peer.report.seen[0] == self.term and peer.silence < _QUIET]
 
     def registrations(self) -> dict[Peer, Registration]:
         """Return the registration of each peer that has one."""
@@ -236,7 +234,7 @@ class WorkerRegistry:
         for peer in self.peers.values():
             if self.term and (peer.needs_order or peer.assigned or peer.cancelled):
                 order = WorkOrder(
-                    number, peer.assigned, peer.has_more, peer.cancelled, over=peer.over, first=peer.first, taken=[]
+                    number, peer.assigned, peer.has_more, peer.cancelled, over=peer.over, first=peer.first
                 )
                 orders.append((peer, peer.code.complete(order)))
                 peer.needs_order, peer.assigned, peer.cancelled = False, [], []

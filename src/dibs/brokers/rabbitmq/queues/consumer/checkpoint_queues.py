@@ -60,7 +60,7 @@ def queue_of(message: Message, names: Names) -> str:
     saved = read_saved(message.headers)
     identity = msgspec.msgpack.encode((message.id, message.enqueued, message.task, saved.epoch, str(saved.count)))
     digest = hashlib.blake2b(identity, digest_size=16)
-    digest.update(message.body)  # a leader of 0.3.0 gives a debounced job other arguments without a new epoch
+    digest.update(message.body)
     return names.checkpoint(digest.hexdigest())
 
 
