@@ -27,7 +27,7 @@ def older(shell, postgres_world):
 def test_a_worker_migrates_when_it_starts(shell, older, hook, job_id, result):
     with (shell.directory / "tasks.py").open("a") as file:
         file.write(hook)
-    assert shell.refused("status", code=1).endswith("run: dibs migrate")
+    assert shell.refused("status", code=1).endswith("run: dibs migrate\n")
 
     ran = shell.ok("worker", "tasks:app", "-p", "1", "--burst")
 

@@ -48,7 +48,7 @@ def test_djangos_migrate_migrates_an_older_schema(site, postgres_world):
 
     site.shell('call_command("migrate", run_syncdb=True)')
 
-    assert postgres_world.open().queues() == []
+    assert [queue.name for queue in postgres_world.open().queues()] == ["default"]
 
 
 def test_jobs_are_part_of_the_transaction_and_other_writes_follow_it(site):
