@@ -5,7 +5,7 @@ ALTER TABLE dibs_meta REPLICA IDENTITY FULL;
 INSERT INTO dibs_meta DEFAULT VALUES;
 
 -- Fails if a migration has shut out the code for this version. Its lock keeps a migration waiting until the commit.
-CREATE FUNCTION dibs_admit(own integer) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE FUNCTION dibs_admit(own integer) RETURNS boolean LANGUAGE plpgsql SET jit = off AS $$
 BEGIN
     IF EXISTS (SELECT FROM dibs_meta WHERE oldest > own) THEN
         RAISE SQLSTATE 'DB002' USING MESSAGE = 'A newer dibs has migrated the schema. Nothing was stored. Upgrade dibs.';
