@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from dibs import Dibs
-from tests.support.older_schemas import make_older
+from tests.support.older_schemas import make_older, make_older_file
 
 ENQUEUES_AT_START = """
 @app.on_start
@@ -37,7 +37,8 @@ def test_a_worker_migrates_when_it_starts(shell, older, hook, job_id, result):
 
 def test_a_worker_exits_and_names_the_older_one(shell, older):
     older.sql("""
-        INSERT INTO dibs.dibs_workers (slot, pid, started, host, boot, lock, queues) VALUES (0, 7, 0, 'old', '', '', '');
+        INSERT INTO dibs.dibs_workers (slot, pid, started, host, boot, lock, queues)
+        VALUES (0, 7, 0, 'old', '', '', '');
         INSERT INTO dibs.dibs_sessions VALUES (1, now(), now(), '15 s', pg_postmaster_start_time(), 42)
     """)
     with older.connect() as worker:
@@ -51,10 +52,18 @@ def test_a_worker_exits_and_names_the_older_one(shell, older):
 def test_the_command_creates_only_a_file_that_is_named(shell):
     assert "There is no database" in shell.refused("migrate", code=1, DIBS_URL=None)
 
+    assert shell.ok("migrate").out.startswith(f"{shell.directory}/queue.db had no tables of dibs.")
     assert shell.ok("migrate").out.startswith(f"{shell.directory}/queue.db is ready for dibs ")
-    assert shell.ok("migrate", "--app", "tasks:app", DIBS_URL=None).err == ""
+    assert "had no tables" in shell.ok("migrate", "--app", "tasks:app", DIBS_URL=None).out
     assert sorted(path.name for path in shell.directory.glob("*.db")) == ["dibs.db", "queue.db"]
 
 
+def test_a_move_says_that_it_has_migrated_a_file(shell):
+    shell.ok("migrate")
+    make_older_file(shell.directory / "queue.db")
+
+    assert "Migrated " in shell.ok("move", "sqlite:///queue.db", "sqlite:///other.db", "--dry-run").err
+
+
 def test_rabbitmq_needs_no_migration(shell):
-    assert shell.ok("migrate", "--url", "amqp://127.0.0.1:1").out.endswith(" needs no migration.\n")
+    assert shell.ok("migrate", "--app", "tasks:app", "--url", "amqp://127.0.0.1:1").out.endswith(" needs no migration.\n")

@@ -51,6 +51,18 @@ def test_djangos_migrate_migrates_an_older_schema(site, postgres_world):
     assert [queue.name for queue in postgres_world.open().queues()] == ["default"]
 
 
+def test_djangos_migrate_fails_if_it_cannot_migrate_an_older_schema(site, postgres_world):
+    postgres_world.open().queues()
+    make_older(postgres_world)
+    postgres_world.sql("REASSIGN OWNED BY app TO postgres; GRANT ALL ON SCHEMA public, dibs TO app")
+    postgres_world.sql("GRANT ALL ON ALL TABLES IN SCHEMA dibs TO app")
+
+    said = site.manage("migrate", "--run-syncdb", code=1)
+
+    assert "must migrate the schema 'dibs'" in said
+    assert "Name a schema" not in said
+
+
 def test_jobs_are_part_of_the_transaction_and_other_writes_follow_it(site):
     found = site.shell("""
         from asgiref.sync import async_to_sync

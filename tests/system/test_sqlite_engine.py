@@ -116,7 +116,7 @@ def test_the_copy_before_a_migration_replaces_an_earlier_one(folder):
     with closing(sqlite3.connect("jobs.db")) as reader:
         reader.execute("CREATE TABLE kept (a)")
 
-        migration._keep_copy(reader, folder / "copy")
+        migration._keep_copy(reader, folder / "jobs.db", folder / "copy")
 
     assert b"CREATE TABLE kept" in (folder / "copy").read_bytes()
 

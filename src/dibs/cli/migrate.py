@@ -33,12 +33,17 @@ def run(options: argparse.Namespace) -> int:
     """Open the broker, which migrates it."""
     with open_app(options, timeout=_TIMEOUT, enqueues=True) as app:
         connection = state_of(app).connection
-        if not connection.scheme.is_database:
-            print(f"{app.broker.location} needs no migration.")
-            return 0
         connection.may_migrate = True
         app.use()
+        broker = connection.broker  # without the app's queues, whose declaration would open it
+        if not connection.scheme.is_database:
+            print(f"{broker.location} needs no migration.")
+            return 0
+        before = broker.examine()
         connection.create_default()
-        app.broker.paused_tasks()
-        print(f"{app.broker.location} is ready for dibs {VERSION}.")
+        broker.paused_tasks()
+        if (found := before.store or before.postgres) is not None and found.schema is None:
+            print(f"{broker.location} had no tables of dibs. It has empty ones now.")
+        else:
+            print(f"{broker.location} is ready for dibs {VERSION}.")
     return 0

@@ -15,7 +15,7 @@ from typing import Any
 from dibs.brokers import connect
 from dibs.brokers.contract import Broker, Queue, known_queues
 from dibs.brokers.move_contract import MoveItem
-from dibs.cli.input.arguments import DECLINED, add_json, add_yes, confirm_removal
+from dibs.cli.input.arguments import DECLINED, add_json, add_yes, confirm_removal, show_warnings
 from dibs.cli.input.filters import suggesting_queues
 from dibs.cli.input.padding import remove_padding
 from dibs.cli.output.formatting import count
@@ -155,6 +155,7 @@ def _open(options: argparse.Namespace) -> Iterator[tuple[Broker, Broker, list[Qu
     namespace = app.namespace if app is not None else ""
     own_queues = [queue.name for queue in app.declared()] if app is not None else None
     with ExitStack() as stack:
+        stack.callback(logging.getLogger("dibs.producer").removeHandler, show_warnings())
         origin, target = (
             stack.enter_context(
                 closing(

@@ -17,7 +17,7 @@ The SQL is too long for an argument of psql -c, so use a pipe or a file.
 """
 EPILOG = """\
 examples:
-  dibs schema --role shop | psql -U postgres shop
+  dibs schema --role shop | psql -v ON_ERROR_STOP=1 -U postgres shop
 """
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import logging
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 from django.apps import AppConfig
 from django.core import checks
+from django.core.management import CommandError
 from django.db.models.signals import post_migrate
 
 from dibs import DibsError
@@ -19,6 +20,7 @@ from dibs.django.config import HAS_BACKPORT, entries, is_dibs, read_config
 from dibs.django.discovery import discover
 from dibs.django.redaction import protect_error_reports
 from dibs.django.registry import all_apps, app_for
+from dibs.model.url import Address
 
 log = logging.getLogger("dibs.producer")
 
@@ -54,11 +56,20 @@ def _create_tables(using: str, **_: object) -> None:
     """Prepare a shared database now. Inside a request's transaction, dibs could not open or migrate it."""
     for alias in filter(is_dibs, entries()):
         if (config := read_config(alias)).is_shared and config.database == using:
+            app = app_for(alias)
+            address = state_of(app).connection.locate(config.url)
             try:
-                app = app_for(alias)
-                if (address := state_of(app).connection.locate(config.url)).default_port:
+                if address.default_port:
                     with closing(connect(address, may_migrate=True)) as broker:
                         broker.paused_tasks()
                 app.control.workers()
             except DibsError as error:
-                log.warning("tables of dibs were not created or migrated database=%s error=%s", using, error)
+                if _needs_migration(address):  # if the deployment went on, every enqueue would fail
+                    raise CommandError(str(error)) from error
+                log.warning("tables of dibs were not created database=%s error=%s", using, error)
+
+
+def _needs_migration(address: Address) -> bool:
+    with suppress(DibsError), closing(connect(address, may_create=False)) as broker:
+        return broker.examine().needs_migration
+    return False

@@ -135,11 +135,19 @@ def check_databases(databases: Sequence[str] | None = None, **_: object) -> Iter
 def _check_server(alias: str, address: Address, app: str) -> Iterator[checks.CheckMessage]:
     try:
         with closing(connect(address, handover_timeout=_TIMEOUT, may_create=False)) as broker:
-            server = broker.examine(is_deep=False).postgres
+            found = broker.examine(is_deep=False)
     except DibsError as error:
         yield checks.Warning(f"TASKS[{alias!r}] cannot connect to its database. {error}", id="dibs.W010")
         return
-    if server is not None and (server.denials or (server.missing and not server.may_install)):
+    if (server := found.postgres) is None:
+        return
+    if found.needs_migration and not server.may_install:
+        yield checks.Warning(
+            f"TASKS[{alias!r}]: the role {server.role!r} may not migrate the schema {server.schema_name!r}.",
+            hint=f"Let its owner run the SQL from: {command('schema', role=server.role, app=app)}",
+            id="dibs.W011",
+        )
+    elif server.denials or (server.missing and not server.may_install):
         lacks = server.denials[0] if server.denials else "the privilege to create dibs' tables"
         yield checks.Warning(
             f"TASKS[{alias!r}] cannot use the schema {server.schema_name!r}: the role {server.role!r} lacks {lacks}.",

@@ -256,3 +256,9 @@ class Diagnostics(msgspec.Struct, frozen=True, kw_only=True):
     has_queues: bool = True
     has_jobs: bool = True
     has_workers: bool = True
+
+    @property
+    def needs_migration(self) -> bool:
+        """Whether the database has the tables of an older version of dibs."""
+        found = self.store or self.postgres
+        return found is not None and found.schema is not None and found.schema < found.known_schema

@@ -1,5 +1,6 @@
 """An SQLite file of an older version is copied, and then migrated whole or not at all, by any process."""
 
+import os
 import shlex
 import sqlite3
 import stat
@@ -94,6 +95,56 @@ def test_the_migrated_tables_are_those_of_a_new_file(older, tmp_path, lacks):
     list_queues(tmp_path / "fresh.db")
     assert shapes.of_sqlite(older.path) == shapes.of_sqlite(tmp_path / "fresh.db")
     assert sql(older.path, "SELECT * FROM dibs_meta") == sql(tmp_path / "fresh.db", "SELECT * FROM dibs_meta")
+
+
+def test_the_applications_objects_may_need_what_only_its_own_connection_has(older):
+    with closing(sqlite3.connect(older.path)) as own:
+        own.create_function("is_valid", 1, bool, deterministic=True)
+        own.create_collation("by_length", lambda one, other: len(one) - len(other))
+        own.executescript("""
+            CREATE TABLE items (name TEXT COLLATE by_length UNIQUE CHECK (is_valid(name)), valid AS (is_valid(name)));
+            CREATE INDEX valid_items ON items (is_valid(name));
+            CREATE VIEW similar AS SELECT * FROM table_of_an_extension;
+            INSERT INTO items VALUES ('a');
+        """)
+
+    assert older.open().ledger.job("old").status == "ready"
+
+    for path in (older.path, migration.copy_of(older.path, 3)):
+        assert sql(path, "SELECT name FROM items NOT INDEXED") == [("a",)]
+
+
+def test_the_rows_of_tables_with_renamed_columns_stay(app):
+    app.queue("held")
+    app.control.pause("held")
+    app.broker.gate.override("mail", 5)
+    tables = [table for table, *_ in migration.RENAMED_COLUMNS]
+    before = [sql(app.broker.location, f"SELECT * FROM {table}") for table in tables]
+    upgrade(app)
+
+    assert app.control.queues("held")[0].is_paused
+
+    assert [sql(app.broker.location, f"SELECT * FROM {table}") for table in tables] == before
+
+
+def test_a_callers_exclusive_lock_on_a_file_without_wal_is_an_error_and_no_endless_wait(older, app):
+    sql(older.path, "PRAGMA journal_mode = DELETE")
+    work = app.task(name="work")(lambda: None)
+    with closing(sqlite3.connect(older.path)) as own:
+        own.execute("BEGIN EXCLUSIVE")
+
+        with pytest.raises(BrokerBusy):
+            app.enqueue_in(own, [work.prepare()])
+
+    assert version(older.path) == 3
+
+
+def test_the_copy_belongs_to_the_owner_of_the_file(older, root_user):
+    os.chown(older.path, 4321, 4321)
+
+    older.open().queues()
+
+    assert migration.copy_of(older.path, 3).stat().st_uid == 4321
 
 
 def test_a_live_worker_is_named_and_nothing_is_changed(world):

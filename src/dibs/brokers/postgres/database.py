@@ -18,7 +18,7 @@ from dibs.brokers.postgres.statements import REPLACED
 from dibs.brokers.postgres.statements.jobs import with_unlisted
 from dibs.brokers.postgres.versions import SCHEMA_VERSION
 from dibs.brokers.tables.versions import SHUT_OUT
-from dibs.errors import AccessRefused, BrokerBusy, BrokerError, BrokerUnavailable, StoreGone, StoreUnusable
+from dibs.errors import AccessRefused, BrokerError, BrokerUnavailable, StoreGone, StoreUnusable
 from dibs.model.passwords import hide_secrets
 from dibs.model.url import Address
 from dibs.system import tcp
@@ -307,8 +307,6 @@ class Database:
                 f"{need} {self.schema!r}. {str(error).partition(errors.ROW_SECURITY)[0]}An administrator, or a "
                 f"role that owns the schema and its tables, must first run the SQL from: {command('schema')}"
             ) from error
-        except BrokerBusy as error:
-            raise BrokerBusy(f"{need} {self.schema!r}, and has waited {self.timeout:g} s. {error}") from error
 
 
 def _complete(given: Mapping[str, str], timeout: float, silence: float) -> dict[str, str]:

@@ -19,7 +19,7 @@ _BAD_VALUE = ("22", "23", "P0")
 _MISSING = ("3F000", "42P01", "42883")
 _DENIED = "42501"
 #: dibs' own, whose messages are complete.
-_OLDER_WORKERS, _SHUT_OUT = "DB001", "DB002"
+_OWN = {"DB001": StoreUnusable, "DB002": StoreGone, "DB003": BrokerBusy}
 #: Begins the advice for a missing privilege. A caller that knows the cause replaces the text from here on.
 ROW_SECURITY = "If row-level security is enabled on dibs' tables, disable it there"
 
@@ -82,8 +82,8 @@ def translate(sqlstate: str, message: str, location: str, *, is_committing: bool
             "Otherwise an administrator can create dibs' schema and grant the privileges with the SQL from: "
             f"{command('schema')}"
         )
-    elif sqlstate in {_OLDER_WORKERS, _SHUT_OUT}:
-        error = (StoreGone if sqlstate == _SHUT_OUT else StoreUnusable)(f"{location}: {message}")
+    elif sqlstate in _OWN:
+        error = _OWN[sqlstate](f"{location}: {message}")
     elif sqlstate in _MISSING:
         error = StoreGone(
             f"dibs' schema in {location} was dropped or changed while it was in use ({message}): nothing was stored. "

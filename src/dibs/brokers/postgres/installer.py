@@ -104,7 +104,7 @@ BEGIN
                ELSE clock_timestamp() < coalesce(lease, '15 s') + greatest(
                    beat, pg_postmaster_start_time(), to_timestamp(started / 1000.0)) END;
     IF alive IS NOT NULL THEN
-        RAISE USING ERRCODE = CASE WHEN is_certain THEN 'DB001' ELSE '55P03' END, MESSAGE = format({refusal}, alive);
+        RAISE USING ERRCODE = CASE WHEN is_certain THEN 'DB001' ELSE 'DB003' END, MESSAGE = format({refusal}, alive);
     END IF;
 END;
 """
@@ -113,10 +113,20 @@ END;
 _LOCK = """
 change := date_part('epoch', current_setting('deadlock_timeout')::interval) + 1 || 's';
 PERFORM set_config('lock_timeout', change, true);
-EXECUTE 'LOCK TABLE ' || (
-    SELECT string_agg(oid::regclass::text, ', '
-                      ORDER BY array_position('{dibs_meta, dibs_tasks, dibs_calls}', relname))
-    FROM pg_class WHERE relnamespace = schema AND relkind = 'r' AND relname::text = ANY (known));
+BEGIN
+    EXECUTE 'LOCK TABLE ' || (
+        SELECT string_agg(oid::regclass::text, ', '
+                          ORDER BY array_position('{dibs_meta, dibs_tasks, dibs_calls}', relname))
+        FROM pg_class WHERE relnamespace = schema AND relkind = 'r' AND relname::text = ANY (known));
+EXCEPTION WHEN lock_not_available THEN
+    RAISE SQLSTATE 'DB003' USING MESSAGE = format(
+        'dibs must migrate its tables, but open transactions use them. Nothing was changed. Let them end, or end '
+        'their sessions with pg_terminate_backend. Their process ids: %s', (
+            SELECT string_agg(DISTINCT coalesce(pid::text, 'a prepared transaction'), ', ')
+            FROM pg_locks JOIN pg_class ON oid = relation
+            WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database()) AND granted
+              AND relnamespace = schema AND relname::text = ANY (known) AND pid IS DISTINCT FROM pg_backend_pid()));
+END;
 """
 _RECORD = """
 UPDATE dibs_meta SET version = DEFAULT, oldest = DEFAULT;
@@ -195,14 +205,18 @@ def install(connection: PostgresConnection, schema: str, location: str, *, timeo
     deadline = time.monotonic() + timeout
     new_tables = sorted(tables().keys() & missing(connection, schema))
     usual_timeout, connection.timeout = connection.timeout, _LONGEST
+    has_waited = False
     while True:
         try:
             connection.execute_verbatim(_script(schema))
             migrated = connection.execute(_MIGRATED_FROM)
             connection.commit()
-        except BrokerBusy:
+        except BrokerBusy as error:
             if time.monotonic() + _PAUSE > deadline:
                 raise
+            if not has_waited:
+                has_waited = True
+                notices.log(f"Trying again for {timeout:.0f} s. {error}")
             time.sleep(_PAUSE)
         else:
             break
@@ -260,7 +274,7 @@ def _script(schema: str, grants: str = "") -> str:
             condition += f" OR stored_version < {SCHEMA_VERSION}"
         parts.append(f"IF {condition} THEN\n{text}END IF;\n")
     after = qualify(migration.after_objects(objects()) + _RECORD, schema)
-    body = "\n".join([*parts, rights.INHERIT, _if_older(after), grants, _END])
+    body = "\n".join([*parts, rights.INHERIT, _if_older(after), migration.DROP_NUMBERED, grants, _END])
     mark = dollar_quote(body)
     return f"DO {mark}{body}{mark}"
 

@@ -95,19 +95,22 @@ FOR change IN
 LOOP
     EXECUTE change;
 END LOOP;
+"""
+#: The last step. It also runs without a migration, because a saved script of those releases adds the functions again.
+DROP_NUMBERED = f"""
 FOR change IN
-    SELECT 'DROP FUNCTION ' || string_agg(oid::regprocedure::text, ', ') FROM pg_proc, {numbered}
+    SELECT 'DROP FUNCTION ' || string_agg(oid::regprocedure::text, ', ') FROM pg_proc, {_NUMBERED}
     WHERE (proname, pronamespace) = (old::name, schema) AND old <> ALL (known) HAVING count(*) > 0
 LOOP
     EXECUTE change;
 END LOOP;
 FOR change IN
-    SELECT 'DROP TYPE ' || string_agg(oid::regtype::text, ', ') FROM pg_type, {numbered}
+    SELECT 'DROP TYPE ' || string_agg(oid::regtype::text, ', ') FROM pg_type, {_NUMBERED}
     WHERE (typname, typnamespace) = (old::name, schema) HAVING count(*) > 0
 LOOP
     EXECUTE change;
 END LOOP;
-"""
+"""  # noqa: S608 -- of constants
 
 
 def before_objects() -> str:
@@ -117,7 +120,7 @@ def before_objects() -> str:
 
 
 def after_objects(objects: Mapping[str, Sequence[str]]) -> str:
-    """Return the step that retires the numbered functions. `objects` is from `installer.objects`, and all exist."""
+    """Return the step that hands over from the numbered functions. `objects` is from the installer."""
     # A trigger's role may have EXECUTE on only the functions that its calls have needed so far.
     called = ["dibs_enqueue_call"]
     for caller in called:

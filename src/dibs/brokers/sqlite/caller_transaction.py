@@ -136,7 +136,7 @@ def store_in(connection: sqlite3.Connection, jobs: NewJobs, path: Path, *, may_s
                     schema.create(cursor)
             elif is_older(cursor):
                 with _all_or_nothing(cursor), _plain_rows(connection):
-                    notices.log(migrate(connection, path.resolve()))
+                    notices.log(f"If this transaction commits: {migrate(connection, path.resolve())}")
             check_known(cursor, path)
             with _all_or_nothing(cursor):  # the commit is the caller's, so no worker is woken
                 queue_list.add(cursor, jobs.queues)

@@ -134,10 +134,7 @@ def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues
     state_of(app).is_in_command = True
     is_guess = not (options.app or options.url or "DIBS_URL" in os.environ)  # no worker may look in this directory
     app.use(options.url, may_create=None if enqueues and not is_guess else False, patience=timeout)
-    warnings = logging.StreamHandler()
-    warnings.setFormatter(logging.Formatter("dibs: %(message)s"))
-    if not logging.getLogger().handlers:  # else the app has configured logging, and shows them itself
-        logging.getLogger("dibs.producer").addHandler(warnings)
+    warnings = show_warnings()
     try:
         require_shared(app.url)
         if has_padding(options):
@@ -154,6 +151,15 @@ def open_app(options: argparse.Namespace, *, timeout: float = _TIMEOUT, enqueues
     finally:
         logging.getLogger("dibs.producer").removeHandler(warnings)
         app.close()
+
+
+def show_warnings() -> logging.Handler:
+    """Print a producer's warnings, unless the app has configured logging. Return the handler to remove afterwards."""
+    warnings = logging.StreamHandler()
+    warnings.setFormatter(logging.Formatter("dibs: %(message)s"))
+    if not logging.getLogger().handlers:
+        logging.getLogger("dibs.producer").addHandler(warnings)
+    return warnings
 
 
 def require_shared(url: str) -> None:

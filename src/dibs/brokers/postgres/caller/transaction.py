@@ -19,7 +19,7 @@ from dibs.brokers.postgres.caller.address import leads_to
 from dibs.brokers.postgres.caller.connection import CallerConnection, adopt
 from dibs.brokers.postgres.database import Database
 from dibs.brokers.postgres.editing import swap
-from dibs.brokers.postgres.versions import ADMITTED, SCHEMA_VERSION, STORED
+from dibs.brokers.postgres.versions import ADMITTED, SCHEMA_VERSION
 from dibs.brokers.sql.engine import Session
 from dibs.brokers.sql.rows import NewJobs
 from dibs.errors import AccessRefused, JobExists, StoreGone, UsageError
@@ -37,11 +37,15 @@ _LACKING = swap(rights.LACKING, "?", "$1")
 _ROLE = "SELECT current_user::text || $1"
 #: Puts the server's time before a text.
 _TIMED = "SELECT floor(date_part('epoch', clock_timestamp()) * 1000)::bigint::text || ' ' || coalesce(({}), '')"
-#: The schema's id, or nothing if this version may not use it.
+#: The schema's id, or nothing if this version may not use it. An older snapshot sees no row of a new schema.
 _IDENTITY = f"""
-SELECT dibs_installation() FROM ({STORED}) AS stored WHERE {SCHEMA_VERSION} BETWEEN oldest AND version AND $1 = ''
+SELECT dibs_installation() WHERE NOT EXISTS (
+    SELECT FROM dibs_meta AS meta
+    WHERE version < {SCHEMA_VERSION} OR CAST(to_jsonb(meta) ->> 'oldest' AS integer) > {SCHEMA_VERSION}) AND $1 = ''
 """  # noqa: S608 -- of constants
-_ENQUEUE = f"SELECT {enqueueing.FUNCTION}($1) WHERE {ADMITTED} AND current_setting('transaction_read_only') = 'off'"
+_ENQUEUE = f"""
+SELECT CASE WHEN {ADMITTED} AND current_setting('transaction_read_only') = 'off' THEN {enqueueing.FUNCTION}($1) END
+"""
 
 
 class CallerTransactions:

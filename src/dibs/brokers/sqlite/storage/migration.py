@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import batched
 from pathlib import Path
 
@@ -28,9 +28,8 @@ from dibs.brokers.tables.states import DEAD, IS_PARKED, PARKED, RUNNING
 from dibs.brokers.tables.versions import OLDER_WORKERS, describe_migration
 from dibs.errors import StoreUnusable
 from dibs.model.keys import KEYS
-from dibs.system.files import create_private
+from dibs.system.files import create_private, give_away
 
-_COPY = "VACUUM INTO ?"
 _COLUMNS = "SELECT name FROM pragma_table_info(?)"
 #: Each with its table and its type.
 _ADDED_COLUMNS = (
@@ -81,7 +80,7 @@ def migrate(connection: sqlite3.Connection, reader: sqlite3.Connection, path: Pa
     (version,) = connection.execute("SELECT version FROM dibs_meta").fetchone()
     if version < schema.OLDEST:
         _refuse_workers(connection, path)
-    _keep_copy(reader, copy := copy_of(path, version))
+    _keep_copy(reader, path, copy := copy_of(path, version))
     _change_tables(connection)
     _repair_jobs(connection)
     schema.write_versions(connection)
@@ -112,15 +111,19 @@ def _refuse_workers(connection: sqlite3.Connection, path: Path) -> None:
         raise StoreUnusable(text)
 
 
-def _keep_copy(reader: sqlite3.Connection, copy: Path) -> None:
-    """Copy the database to that path, atomically and durably."""
+def _keep_copy(reader: sqlite3.Connection, path: Path, copy: Path) -> None:
+    """Copy the pages, atomically and durably. VACUUM INTO would need the application's functions and collations."""
+    reader.executescript("BEGIN; SELECT count(*) FROM sqlite_schema")  # `backup` would wait for a lock for ever
     unfinished = copy.with_name(f"{copy.name}.part")
     unfinished.unlink(missing_ok=True)
-    # Created first, with the database's own mode. SQLite accepts an empty file; its own is world-readable.
+    # Created first, for the file's owner alone. SQLite accepts an empty file; its own is world-readable.
     descriptor = create_private(unfinished)
     try:
         try:
-            reader.execute(_COPY, (str(unfinished),))
+            give_away(descriptor, path)
+            with closing(sqlite3.connect(unfinished)) as target:
+                target.execute("PRAGMA journal_mode = OFF")
+                reader.backup(target)
             os.fsync(descriptor)
         finally:
             os.close(descriptor)  # Windows cannot rename or remove an open file
@@ -138,12 +141,17 @@ def _change_tables(connection: sqlite3.Connection) -> None:
     for table, column, kind in _ADDED_COLUMNS:
         if (found := columns(table)) and column not in found:
             connection.execute(f"ALTER TABLE {table} ADD COLUMN {column} {kind}")
-    for table, old, new in RENAMED_COLUMNS:
-        if old in columns(table):
-            connection.execute(f"ALTER TABLE {table} RENAME {old} TO {new}")
+    current = schema.objects()
+    for table, old, _ in RENAMED_COLUMNS:
+        if old in columns(table):  # ALTER TABLE RENAME would fail on a view that needs the application's extensions
+            connection.execute(f"CREATE TABLE dibs_migrating AS SELECT * FROM {table}")
+            connection.execute(f"DROP TABLE {table}")
+            connection.execute(current[table])
+            connection.execute(f"INSERT INTO {table} SELECT * FROM dibs_migrating")
+            connection.execute("DROP TABLE dibs_migrating")
     connection.execute("DROP INDEX IF EXISTS dibs_journal_first")
     present = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema")}
-    for name, statement in schema.objects().items():
+    for name, statement in current.items():
         if name not in present:
             connection.execute(statement)
 

@@ -91,7 +91,7 @@ def test_a_connected_worker_is_named_however_late_its_heartbeat_is(older):
 def test_a_worker_behind_a_pooler_counts_until_its_lease_ends(older):
     older.sql(A_WORKER.format(age="0", lease="1 hour", lock="NULL"))
 
-    with pytest.raises(BrokerBusy, match=r"still run: old:7\. "):
+    with pytest.raises(BrokerBusy, match=r"still run: old:7\. .* never does that\.$"):
         migrate(older, f"{older.url}?connect_timeout=60", handover_timeout=0.4)
 
     older.sql("UPDATE dibs.dibs_sessions SET lease = '0'")
@@ -116,17 +116,35 @@ def test_a_migration_that_is_killed_near_its_end_leaves_the_old_schema(older):
     assert older.open().ledger.job("old").status == "ready"
 
 
-def test_a_migration_gives_way_to_a_long_transaction_and_tries_again(older):
+def test_a_migration_gives_way_to_a_long_transaction_and_tries_again(older, caplog):
     older.sql(f"ALTER DATABASE {older.database} SET deadlock_timeout = '10ms'")
     with ThreadPoolExecutor(1) as pool, older.connect(autocommit=False) as application:
         application.execute("SELECT FROM dibs.dibs_tags")
         migrating = pool.submit(migrate, older)
-        until(lambda: older.sql(WAITING))
+        until(lambda: "Trying again" in caplog.text)
 
         assert older.sql("SELECT count(*) FROM dibs.dibs_calls") == [(1,)]
 
     migrating.result()
     assert older.sql(META) == NEW
+
+
+def test_the_session_that_keeps_a_migration_from_its_locks_is_named(older):
+    older.sql(f"ALTER DATABASE {older.database} SET deadlock_timeout = '10ms'")
+    with older.connect(autocommit=False) as application:
+        application.execute("SELECT FROM dibs.dibs_tags")
+
+        with pytest.raises(BrokerBusy, match=rf"open transactions .*\b{application.info.backend_pid}\b"):
+            migrate(older, f"{older.url}?connect_timeout=60", handover_timeout=0.4)
+
+
+def test_the_script_drops_the_functions_that_an_older_script_has_added_again(world):
+    before = shapes.of_postgres(world)
+    world.sql("CREATE FUNCTION dibs.dibs_enqueue_2(text) RETURNS text RETURN ''; CREATE TYPE dibs.dibs_head_1 AS ()")
+
+    world.sql(installer.script_for_administrator(read(f"postgresql://127.0.0.1/{world.database}"), None))
+
+    assert shapes.of_postgres(world) == before
 
 
 def test_a_role_that_does_not_own_the_schema_is_told_the_sql_and_keeps_its_rights(world):
