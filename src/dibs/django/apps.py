@@ -56,20 +56,22 @@ def _create_tables(using: str, **_: object) -> None:
     """Prepare a shared database now. Inside a request's transaction, dibs could not open or migrate it."""
     for alias in filter(is_dibs, entries()):
         if (config := read_config(alias)).is_shared and config.database == using:
-            app = app_for(alias)
-            address = state_of(app).connection.locate(config.url)
             try:
-                if address.default_port:
+                if (address := _locate(alias)).default_port:
                     with closing(connect(address, may_migrate=True)) as broker:
                         broker.paused_tasks()
-                app.control.workers()
+                app_for(alias).control.workers()
             except DibsError as error:
-                if _needs_migration(address):  # if the deployment went on, every enqueue would fail
+                if _needs_migration(alias):  # if the deployment went on, every enqueue would fail
                     raise CommandError(str(error)) from error
                 log.warning("tables of dibs were not created database=%s error=%s", using, error)
 
 
-def _needs_migration(address: Address) -> bool:
-    with suppress(DibsError), closing(connect(address, may_create=False)) as broker:
+def _needs_migration(alias: str) -> bool:
+    with suppress(DibsError), closing(connect(_locate(alias), may_create=False)) as broker:
         return broker.examine().needs_migration
     return False
+
+
+def _locate(alias: str) -> Address:
+    return state_of(app_for(alias)).connection.locate(read_config(alias).url)
