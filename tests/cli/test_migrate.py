@@ -66,4 +66,6 @@ def test_a_move_says_that_it_has_migrated_a_file(shell):
 
 
 def test_rabbitmq_needs_no_migration(shell):
-    assert shell.ok("migrate", "--app", "tasks:app", "--url", "amqp://127.0.0.1:1").out.endswith(" needs no migration.\n")
+    assert shell.ok("migrate", "--app", "tasks:app", "--url", "amqp://127.0.0.1:1").out.endswith(
+        " needs no migration.\n"
+    )
