@@ -45,7 +45,10 @@ def test_a_job_keeps_its_keywords_and_its_priority(release, shared_world, tmp_pa
     variables |= {"DJANGO_SETTINGS_MODULE": "settings", "PYTHONPATH": str(tmp_path)}
     job = Version(release, tmp_path, variables).python("-c", ENQUEUE).strip()
 
-    returned, *call = json.loads(Version(None, tmp_path, variables).python("-c", FINISH, job))
+    new = Version(None, tmp_path, variables)
+    if shared_world.name == "postgres":
+        new.dibs("migrate")
+    returned, *call = json.loads(new.python("-c", FINISH, job))
 
     assert call == [["Ada"], {"greeting": "Hi", "mark": "!"}]
     assert returned == ["Hi Ada!", *call, 30]

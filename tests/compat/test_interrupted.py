@@ -68,7 +68,10 @@ def test_a_move_goes_on_that_has_stored_jobs_in_the_target_and_not_deleted_them(
         run_until_killed(old, MOVE, "move", source, target, "--queue", queue, "--yes")
     assert tables.sql(shared_world, "SELECT count(*) FROM dibs_jobs WHERE state = 2") == [(len(QUEUES),)]
 
-    Version(None, tmp_path, {}).dibs("move", source, target, "--yes")
+    new = Version(None, tmp_path, {})
+    for url in (source, target):
+        new.dibs("migrate", "--url", url)
+    new.dibs("move", source, target, "--yes")
 
     with closing(Dibs(source)) as left, closing(Dibs(target)) as app:
         assert left.jobs().jobs == []
