@@ -21,7 +21,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
 import msgspec
@@ -196,29 +196,24 @@ class Precedence:
         """Return the queues of all workers that have the task, or none if they all have one declaration."""
         return {queue for _, queues in self._tasks[name] for queue in queues} if name in self._differing else set()
 
-    def standing(
-        self, own: Registration, waiting: Iterable[tuple[str, str]] = (), undivided: Collection[str] = ()
-    ) -> Standing:
+    def standing(self, own: Registration, waiting: Iterable[tuple[str, str]] = ()) -> Standing:
         """Compare one of the workers with all.
 
         Args:
             own: the worker.
             waiting: each task that may have gated jobs, with their queue, or "" if that is unknown.
-            undivided: the tasks that a worker of 0.4.0 revises in all queues. The others yield to it, or they would
-                undo each other's changes forever.
         """
         catalog = unpack_catalog(own.catalog)
         current, disputed, overruled = set(catalog.tasks), set(), {}
         for name in self._differing.intersection(catalog.tasks):
             task, known = catalog.tasks[name], self._tasks[name]
-            is_newest, is_undivided = self.is_newest(name, task), name in undivided
             for queue in own.queues:
-                other = known[0][0] if is_undivided else self.find(name, queue) or task
+                other = self.find(name, queue) or task
                 if other.declaration != task.declaration:
                     overruled[name, queue] = other.selection
-            counted = set() if is_undivided else set(self.queues(name, task))
-            rivals = (other for other, queues in known if is_undivided or not counted.isdisjoint(queues))
-            if not (is_newest or counted):
+            counted = set(self.queues(name, task))
+            rivals = (other for other, queues in known if not counted.isdisjoint(queues))
+            if not (counted or self.is_newest(name, task)):
                 current.remove(name)
             elif any(other.selection.unique != task.selection.unique for other in rivals):
                 disputed.add(name)

@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import NamedTuple
 
 import msgspec
-from msgspec.structs import asdict
 
 from dibs.brokers.reconciling import Precedence
 from dibs.brokers.sql.engine import Session
@@ -42,11 +41,6 @@ SELECT count(*) || '/' || count(revision) || '/' || sum(id) || '/' || sum(coales
 """  # noqa: S608
 
 
-class _Joined(Registration, frozen=True, kw_only=True):
-    #: False for a worker of 0.4.0.
-    knows_queues: bool = False
-
-
 class Roster(NamedTuple):
     """The live workers of a namespace."""
 
@@ -54,10 +48,6 @@ class Roster(NamedTuple):
     precedence: Precedence
     #: The tasks of the workers that reconcile, by id.
     catalogs: dict[int, dict[str, TaskEntry]]
-    #: Those of these workers that are of 0.4.0.
-    older: frozenset[int]
-    #: The tasks whose newest declaration such a worker has. It applies that to all queues, and no other one to any.
-    undivided: frozenset[str]
 
     def workers_with(self, name: str, task: TaskEntry) -> list[int]:
         """Return the ids of the workers that reconcile and have this declaration, in order."""
@@ -66,20 +56,14 @@ class Roster(NamedTuple):
 
     def leader(self, name: str, task: TaskEntry) -> int | None:
         """Return the id of the worker that applies this declaration in the queues where it counts."""
-        is_undivided = name in self.undivided
-        if is_undivided and not self.precedence.is_newest(name, task):
-            return None
-        able = (worker for worker in self.workers_with(name, task) if is_undivided or worker not in self.older)
-        return max(able, default=None)
+        return max(self.workers_with(name, task), default=None)
 
 
 def join(connection: Connection, prefix: str, worker: int, registration: Registration) -> None:
     """Store or replace a worker's catalog, and delete those of workers that are gone."""
     connection.execute(_PRUNE)
     connection.execute(_TOUCH, (prefix,))
-    connection.execute(
-        _JOIN, (worker, prefix, msgspec.json.encode(_Joined(**asdict(registration), knows_queues=True)))
-    )
+    connection.execute(_JOIN, (worker, prefix, msgspec.json.encode(registration)))
 
 
 def leave(connection: Connection, worker: int) -> None:
@@ -96,16 +80,11 @@ class Reader:
     """Reads the catalogs that it does not know yet."""
 
     def __init__(self) -> None:
-        self._known = KnownRegistrations(_READ, _Joined)
+        self._known = KnownRegistrations(_READ, Registration)
 
     def read(self, session: Session, prefix: str) -> Roster:
         """Return the present workers."""
         found = self._known.read(session, prefix)
         joined = {worker.id: each for (worker, revision), each in found.items() if revision is not None}
         catalogs = {worker: unpack_catalog(each.catalog).tasks for worker, each in joined.items()}
-        older = frozenset(worker for worker, each in joined.items() if not each.knows_queues)
-        precedence = Precedence(found.values())
-        undivided = (
-            name for each in older for name, task in catalogs[each].items() if precedence.is_newest(name, task)
-        )
-        return Roster(list(found.values()), precedence, catalogs, older, frozenset(undivided))
+        return Roster(list(found.values()), Precedence(found.values()), catalogs)

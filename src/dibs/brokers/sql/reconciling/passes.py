@@ -22,8 +22,8 @@ from dibs.brokers.tables.connection import Connection
 from dibs.model.diagnostics import Unreconciled
 from dibs.schedules.task_catalog import TaskEntry
 
-#: In place of a queue's name: for the common row, and for that of `seal`.
-COMMON, _SEAL = "", "#"
+#: In place of a queue's name, for the common row.
+COMMON = ""
 
 # Served by the primary keys.
 _READ = """
@@ -71,8 +71,7 @@ class Share:
         self.name = name
         self.task = task
         self._precedence = precedence = workers.precedence
-        self._is_undivided = name in workers.undivided
-        self._separate = set() if self._is_undivided else rows.keys() - {COMMON, _SEAL}
+        self._separate = rows.keys() - {COMMON}
         self.rows = {queue: rows[queue] for queue in self._separate if self.counts_in(queue)}
         if precedence.is_newest(name, task):
             self.rows[COMMON] = rows.get(COMMON, _UNKNOWN)
@@ -127,10 +126,6 @@ def read(connection: Connection, prefix: str) -> Rows:
 def divide(workers: catalogs.Roster, name: str, stored: Mapping[str, Pass]) -> dict[str, Pass]:
     """Return the rows that a task needs with these workers. The common row may change only after this."""
     rows, common = dict(stored), stored.get(COMMON, _UNKNOWN)
-    if rows.pop(_SEAL, None) != _seal_of(common) or name in workers.undivided:
-        rows = {queue: common if queue == COMMON else _UNKNOWN for queue in rows}
-    if name in workers.undivided:
-        return rows
     if queues := workers.precedence.differing_queues(name):
         return dict.fromkeys(queues, common) | rows
     for queue, row in list(rows.items()):
@@ -138,16 +133,6 @@ def divide(workers: catalogs.Roster, name: str, stored: Mapping[str, Pass]) -> d
         if is_same and queue != COMMON and workers.precedence.find(name, queue):
             del rows[queue]
     return rows
-
-
-def seal(rows: dict[str, Pass]) -> dict[str, Pass]:
-    """Return a task's rows with a copy of the common declaration, if the rows of its queues depend on it.
-
-    Version 0.4.0 revises all queues, but changes only the common row. That breaks the seal, and voids the others.
-    """
-    if all(queue == COMMON or row == _UNKNOWN for queue, row in rows.items()):
-        return rows
-    return rows | {_SEAL: _seal_of(rows.get(COMMON, _UNKNOWN))}
 
 
 def begin(share: Share, last_seq: int, *, is_disputed: bool) -> None:
@@ -251,10 +236,6 @@ def _ordering(task: TaskEntry) -> str:
     if task.debounce:
         return task.selection.unique
     return task.selection.limit if task.is_ordered else ""
-
-
-def _seal_of(common: Pass) -> Pass:
-    return Pass(common.declaration, "", 0, None)
 
 
 def _place(prefix: str, queue: str) -> str:

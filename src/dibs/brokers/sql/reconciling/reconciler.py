@@ -53,8 +53,7 @@ class _Plan(NamedTuple):
     @property
     def changed(self) -> passes.Rows:
         """The rows to store."""
-        sealed = {name: passes.seal(each) for name, each in self.rows.items()}
-        return {name: each for name, each in sealed.items() if each != self.stored.get(name, {})}
+        return {name: each for name, each in self.rows.items() if each != self.stored.get(name, {})}
 
 
 class SqlReconciler:
@@ -70,7 +69,7 @@ class SqlReconciler:
         self._registration = member
         self._has_joined = self._is_closed = False
         self._catalogs = catalogs.Reader()
-        self._roster = catalogs.Roster([], Precedence(()), {}, frozenset(), frozenset())
+        self._roster = catalogs.Roster([], Precedence(()), {})
         #: The roster's version at the last `_adopt`.
         self._version = ""
         #: The shares of the current tasks whose passes have not ended.
@@ -203,7 +202,7 @@ class SqlReconciler:
         if self._session.id not in workers.catalogs:  # the others take it for dead
             return _Plan(version, workers, {}, stored, {}, {})
         last_seq = reading.last_seq(connection)
-        standing = workers.precedence.standing(self._registration, (), workers.undivided)
+        standing = workers.precedence.standing(self._registration)
         rows = {name: passes.divide(workers, name, stored.get(name, {})) for name in self._tasks}
         shares = {name: passes.Share(workers, name, self._tasks[name], rows[name]) for name in standing.current}
         for name, share in shares.items():
@@ -288,7 +287,7 @@ class SqlReconciler:
         self._due = time.monotonic() + wait * (1 + len(self._roster.registrations) // _READERS)
 
     def _update_standing(self) -> None:
-        standing = self._roster.precedence.standing(self._registration, self._catch_up.seen, self._roster.undivided)
+        standing = self._roster.precedence.standing(self._registration, self._catch_up.seen)
         if standing != self.standing:
             self.standing = standing
 
