@@ -9,7 +9,8 @@ import msgspec
 
 from dibs.brokers.memory.database import MemoryDatabase
 from dibs.brokers.sql.changes import Changes
-from dibs.brokers.tables.states import DUE, PENDING, STALLED
+from dibs.brokers.tables.queries import to_status
+from dibs.brokers.tables.states import DUE, STALLED
 from dibs.brokers.tables.tags import read_headers
 from dibs.ledger.job_info import Status
 from dibs.model.headers import FLOW
@@ -41,8 +42,6 @@ SELECT state, queue, priority, {DUE}, attempt, headers, ifnull(death_error, erro
     (SELECT body FROM sandbox_bodies WHERE id = job.id)
 FROM {{}} AS job WHERE id = ?"""  # noqa: S608 -- of constants
 _STORED, _DELETED = _SELECT.format("dibs_jobs"), _SELECT.format("sandbox_deleted")
-_STATUSES: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled")
-_MARKS: dict[int | None, Status] = {PENDING: "pending", STALLED: "dead"}
 
 
 class JobState(NamedTuple):
@@ -71,9 +70,7 @@ class RecordedJob:
         if row is None:  # a signal handler has changed it inside a transaction that was rolled back
             return JobState(self.message, final_status or "ready")
         state, queue, priority, due, attempt, headers, error, body = row
-        status = final_status or _MARKS.get(due) or _STATUSES[state]
-        is_stalled = due == STALLED  # its error is that of another job
-        due = None if due in _MARKS else due
+        is_stalled = state == STALLED  # its error is that of another job
         message = msgspec.structs.replace(
             self.message,
             body=body or self.message.body,
@@ -84,7 +81,7 @@ class RecordedJob:
             headers=read_headers(headers) if headers else self.message.headers,  # a private job loses them at its end
             error=None if self.message.is_private or is_stalled else error,
         )
-        return JobState(message, "ready" if status == "delayed" and (due or 0) <= now_ms() else status)
+        return JobState(message, final_status or to_status(state, due, now_ms()))
 
     def is_removed(self) -> bool:
         """Tell whether the job was deleted without being done or cancelled, as by a purge or a drop."""

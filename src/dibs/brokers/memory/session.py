@@ -20,12 +20,11 @@ from dibs.brokers.sql.changes import Changes
 from dibs.brokers.sql.claimed_rows import Claim
 from dibs.brokers.sql.consumer.consumer import SqlConsumer
 from dibs.brokers.sql.engine import Session, WorkerSession
-from dibs.brokers.sql.job_table import JobTable, QueueHead
+from dibs.brokers.sql.job_table import JobTable
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sqlite.tables.job_table import JOBS, SqliteJobTable
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.states import PARKED, READY
-from dibs.errors import UsageError
+from dibs.brokers.tables.states import READY
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery, now_ms
 
@@ -47,13 +46,6 @@ class OrderedJobTable(SqliteJobTable):
     def offer_all(self) -> None:
         """Let the consumer choose among the queues."""
         self._queues = None
-
-    def peek(self, connection: Connection, queues_json: str) -> list[QueueHead]:
-        """See `JobTable.peek`. A sandbox's clock can reach the times that mark a job as parked."""
-        heads = super().peek(connection, queues_json)
-        if now_ms() >= PARKED and any(head.has_parked for head in heads):
-            raise UsageError("Unique and limited jobs cannot run after the year 2999. Set an earlier sandbox.now.")
-        return heads
 
     def promote(self, connection: Connection, queue: str, limit: int) -> None:  # noqa: ARG002
         """Make all due jobs ready, because any of them may be the next."""

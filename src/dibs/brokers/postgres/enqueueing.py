@@ -20,7 +20,7 @@ from dibs.brokers.postgres.versions import ADMITTED
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate.parking import gated_ids
 from dibs.brokers.sql.rows import shift
-from dibs.brokers.tables.states import DELAYED, PARKED, STALLED
+from dibs.brokers.tables.states import PARKED
 from dibs.errors import MessageTooLarge, UsageError
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, new_id, now_ms
@@ -182,7 +182,7 @@ def _tag_values(messages: Iterable[Message]) -> list[tuple[str, str, bytes]]:
 
 
 def _parked(row: rows.JobRow) -> rows.JobRow:
-    return msgspec.structs.replace(row, state=DELAYED, due=min(PARKED + max(0, row.due or 0), STALLED - 1))
+    return msgspec.structs.replace(row, state=PARKED, due=max(0, row.due or 0))
 
 
 def _to_batch(jobs: Sequence[_Job]) -> _Batch:

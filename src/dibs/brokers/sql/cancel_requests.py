@@ -13,11 +13,11 @@ from operator import itemgetter
 from dibs.brokers.contract import CancelAnswer
 from dibs.brokers.sql.workers import Receipt, receipts_of
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, RUNNING, STALLED
+from dibs.brokers.tables.states import DEAD, PENDING, RUNNING, STALLED
 
 # Served by the index of the ids.
 FIND = """
-SELECT id, state, coalesce(receipt, 0), due FROM dibs_jobs
+SELECT id, state, coalesce(receipt, 0) FROM dibs_jobs
 WHERE id IN (SELECT value FROM json_each(?)) AND substr(queue, 1, length(?2)) = ?2
 """
 REQUEST = "INSERT INTO dibs_cancels (job, asked) VALUES (?, ?) ON CONFLICT DO NOTHING"
@@ -43,7 +43,7 @@ def request(
     answers: dict[str, CancelAnswer] = dict.fromkeys(jobs.values(), "unknown")
     receipts: list[int] = []
     requests: list[tuple[str, int]] = []
-    for job_id, state, receipt, _ in connection.execute(FIND, (json.dumps(list(locked)), prefix)).fetchall():
+    for job_id, state, receipt in connection.execute(FIND, (json.dumps(list(locked)), prefix)).fetchall():
         if state >= DEAD:
             answers[job_id] = "over"
             continue
@@ -64,7 +64,7 @@ def withdraw(connection: Connection, ids: Collection[str]) -> None:
 def find_pending(connection: Connection, ids: Collection[str]) -> set[str]:
     """Return the pending and stalled jobs among these."""
     found = connection.execute(FIND, (json.dumps(list(ids)), ""))
-    return {job_id for job_id, state, _, due in found if state == DELAYED and due in (PENDING, STALLED)}
+    return {job_id for job_id, state, _ in found if state in (PENDING, STALLED)}
 
 
 def requested(connection: Connection) -> set[str]:

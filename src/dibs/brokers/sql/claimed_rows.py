@@ -17,7 +17,6 @@ from dibs.brokers.batches import Columns, Group, join
 from dibs.brokers.contract import PREFETCH_BYTES
 from dibs.brokers.sql.rows import ClaimedRow, read_object
 from dibs.brokers.tables.schema import LAST_MS, read_time
-from dibs.brokers.tables.states import PENDING, STALLED
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.headers import CHECKPOINT, FLOW, SCHEDULE, SNOOZES, STARTED
 from dibs.model.keys import KEYS
@@ -86,7 +85,7 @@ def shift(group: ClaimedGroup, ms: int) -> ClaimedGroup:
     """Return a group whose times are later by `ms`, as `rows.shift` does."""
 
     def later(times: _Times) -> _Times:
-        return [time + ms if time and time not in (PENDING, STALLED) else time for time in times]
+        return [time and time + ms for time in times]
 
     return replace(
         group,

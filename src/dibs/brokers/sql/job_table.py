@@ -22,7 +22,7 @@ from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.sql.workers import Receipt
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import queue_stats
-from dibs.brokers.tables.states import DELAYED, DUE, PARKED, READY, RUNNING, STALLED
+from dibs.brokers.tables.states import DELAYED, DUE, PARKED, PENDING, READY, RUNNING
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Delivery, Message, now_ms
 
@@ -31,16 +31,17 @@ from dibs.model.message import Delivery, Message, now_ms
 WAITING: dict[PurgeState, tuple[str, ...]] = {
     "ready": (
         f"state = {READY}",
-        f"state = {DELAYED} AND due BETWEEN {PARKED} AND {PARKED} + :now",
+        f"state = {PARKED} AND due <= :now",
         f"state = {DELAYED} AND due <= :now",
     ),
     "delayed": (
         f"state = {DELAYED} AND due IS NULL",
-        f"state = {DELAYED} AND due > :now AND due < {PARKED}",
-        f"state = {DELAYED} AND due > {PARKED} + :now AND due <> {STALLED}",
+        f"state = {DELAYED} AND due > :now",
+        f"state = {PARKED} AND due > :now",
+        f"state = {PENDING}",
     ),
 }
-#: Counts the ready jobs of `:queue` that are stored as delayed. Served by dibs_delayed.
+#: Counts the ready jobs of `:queue` that are stored as delayed or parked. Served by dibs_by_due.
 COUNT_DUE = " + ".join(
     f"(SELECT count(*) FROM dibs_jobs WHERE {part} AND queue = :queue)"  # noqa: S608 -- built from constants
     for part in WAITING["ready"][1:]
@@ -48,11 +49,12 @@ COUNT_DUE = " + ".join(
 
 #: Why waiting jobs get another due time. "pause": see `pauses/pause_table.py`. "spread": a replay with a rate.
 Rescheduling = Literal["pause", "resume", "retry", "spread"]
+_HAS_TIME = f"+state IN ({DELAYED}, {PARKED})"
 #: The jobs to which each change applies. A job may have moved on since it was found.
 RESCHEDULABLE: dict[Rescheduling, str] = {
-    "pause": f"+state < {RUNNING} AND (+state = {READY} OR +receipt = 0 OR coalesce({DUE}, 0) <= :now)",
-    "resume": f"+state = {DELAYED} AND +receipt = 0",
-    "retry": f"+state = {DELAYED} AND +due < {STALLED} AND receipt IS NULL AND {DUE} > :now",
+    "pause": f"(+state = {READY} OR {_HAS_TIME} AND (+receipt = 0 OR coalesce(due, 0) <= :now))",
+    "resume": f"{_HAS_TIME} AND +receipt = 0",
+    "retry": f"{_HAS_TIME} AND receipt IS NULL AND +due > :now",
     "spread": f"+state = {READY}",
 }
 
@@ -116,10 +118,12 @@ class Removed(NamedTuple):
 
 #: The columns of a job that is being moved.
 MOVING = rows.columns(rows.MovingRow, due=DUE)
-#: Marks a job for a move. A paused job was due, and the target could not tell that delay from its own.
+#: Marks a job for a move. A paused job was due, and the target could not tell that delay from its own. A parked
+#: job counts as delayed, and is parked again if it returns.
 MARK_FOR_MOVE = f"""
 state = {RUNNING}, due = CASE WHEN receipt = 0 THEN NULL ELSE due END,
-receipt = CAST(? AS bigint) << {rows.STATE_BITS} | CASE WHEN receipt = 0 THEN {READY} ELSE state END
+receipt = CAST(? AS bigint) << {rows.STATE_BITS}
+    | CASE WHEN receipt = 0 THEN {READY} WHEN state = {PARKED} THEN {DELAYED} ELSE state END
 """
 
 

@@ -13,12 +13,12 @@ from contextlib import contextmanager
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.tables import occupied
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.states import DEAD, DELAYED, READY
+from dibs.brokers.tables.states import DEAD, QUEUED
 
 _ADD = "INSERT INTO dibs_queues (name, is_paused) VALUES (?, 0) ON CONFLICT DO NOTHING"
 # Served by the index of each state, with one lookup for each queue that has such jobs.
 UNLISTED = f"""
-SELECT name FROM ({occupied.queues_with(READY, DELAYED, DEAD)}) AS used
+SELECT name FROM ({occupied.queues_with(*QUEUED, DEAD)}) AS used
 WHERE (SELECT 1 FROM dibs_queues AS listed WHERE listed.name = used.name) IS NULL
 """  # noqa: S608 -- of constants
 

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from dibs.brokers.tables.schema import BODY, LAST_MS, read_time, select_list
-from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, READY, STALLED
+from dibs.brokers.tables.states import DEAD, DELAYED, READY
 from dibs.errors import DibsError, JobExists, MessageTooLarge, UsageError
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.codec import ENCODER
@@ -143,8 +143,10 @@ class NewJobs:
         if members := [message for message in messages if FLOW in message.headers]:
             from dibs.brokers.sql.flows.pending import to_stored  # noqa: PLC0415 -- most programs have no flows
 
-            self.members, self.messages = members, to_stored(messages)
-        self.rows = [to_row(message, prefix) for message in self.messages]
+            self.members = members
+            self.messages, self.rows = to_stored(messages, prefix)
+        else:
+            self.rows = [to_row(message, prefix) for message in messages]
         self.queues = {row.queue for row in self.rows}
 
     @property
@@ -256,7 +258,7 @@ def shift[Row: MessageRow](row: Row, ms: int) -> Row:
     """Return a row whose times are later by `ms`. See `JobTable.skew`."""
     if not ms:
         return row
-    times = {name: time for name in _TIMES if (time := getattr(row, name, None)) and time not in (PENDING, STALLED)}
+    times = {name: time for name in _TIMES if (time := getattr(row, name, None))}
     return replace(row, **{name: time + ms for name, time in times.items()})
 
 

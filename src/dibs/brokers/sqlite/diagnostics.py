@@ -25,7 +25,7 @@ from dibs.brokers.sqlite.storage.filesystem import check_mount, check_synced, ex
 from dibs.brokers.sqlite.storage.locks import readers, writers
 from dibs.brokers.sqlite.storage.store import RELEASED_VERSION, TABLES, check_place, check_reachable
 from dibs.brokers.tables.schema import SCHEMA_VERSION, objects, read_versions
-from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, READY, RUNNING
+from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, QUEUED, RUNNING
 from dibs.errors import BrokerError, StoreUnusable
 from dibs.model.diagnostics import Diagnostics, FileDiagnostics, SqliteDiagnostics, WorkerRow
 from dibs.system.files import HAS_MODES, disk_space, file_uri
@@ -44,10 +44,7 @@ _SMALL_BYTES = 32 * 1024 * 1024
 # Counts the jobs in an unknown state. A covering index serves each subquery.
 _STRANGE = f"""
 SELECT (SELECT count(*) FROM dibs_jobs)
-    - (SELECT count(*) FROM dibs_jobs WHERE state = {READY})
-    - (SELECT count(*) FROM dibs_jobs WHERE state = {DELAYED})
-    - (SELECT count(*) FROM dibs_jobs WHERE state = {RUNNING})
-    - (SELECT count(*) FROM dibs_jobs WHERE state = {DEAD})
+    {" ".join(f"- (SELECT count(*) FROM dibs_jobs WHERE state = {state})" for state in (*QUEUED, RUNNING, DEAD))}
     - (SELECT count(*) FROM dibs_jobs WHERE state IN ({DONE}, {CANCELLED}) AND state >= {DONE})
 """
 

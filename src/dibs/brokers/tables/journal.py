@@ -13,7 +13,7 @@ from operator import itemgetter
 from typing import Literal
 
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, STALLED
+from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, STALLED
 from dibs.ledger.job_info import StepInfo
 from dibs.ledger.journal_pages import PAGE_BYTES, JournalPage, PageRequest
 from dibs.model.headers import JOURNAL
@@ -28,11 +28,11 @@ _END = "coalesce((SELECT start + length(data) FROM dibs_journal WHERE job = id O
 WANTED = """
 SELECT key AS place, json_extract(value, '$[0]') AS asked, json_extract(value, '$[1]') AS seen FROM json_each(?1)
 """
-JOB = f"JOIN (SELECT id, queue, task, state, due, (?2 = 1 OR {HAS_HEADER}) AS counts FROM dibs_jobs) ON id = asked"
+JOB = f"JOIN (SELECT id, queue, task, state, (?2 = 1 OR {HAS_HEADER}) AS counts FROM dibs_jobs) ON id = asked"
 ENTRIES = f"LEFT JOIN {BY_KEY} ON counts AND job = id AND start >= seen AND start < seen + {PAGE_BYTES}"
 # Served by the index of the ids, and by the primary key. As one statement, it needs no snapshot.
 PAGES = f"""
-SELECT place, id, queue, task, CASE WHEN state = {DELAYED} AND due = {STALLED} THEN {DEAD} ELSE state END,
+SELECT place, id, queue, task, state,
        CASE WHEN counts THEN {_END} ELSE 0 END, start, data
 FROM ({WANTED}) AS wanted CROSS {JOB} {ENTRIES}
 """
@@ -46,7 +46,12 @@ _ADD = "INSERT INTO dibs_journal (job, start, data) VALUES (?, ?, ?) ON CONFLICT
 DELETE = f"DELETE FROM {BY_KEY} WHERE job IN (SELECT value FROM json_each(?))"
 DELETE_VOID = f"{DELETE} AND NOT coalesce((SELECT {HAS_HEADER} FROM dibs_jobs WHERE id = job), false)"
 
-_ENDS: Mapping[int, Literal["done", "dead", "cancelled"]] = {DONE: "done", DEAD: "dead", CANCELLED: "cancelled"}
+_ENDS: Mapping[int, Literal["done", "dead", "cancelled"]] = {
+    DONE: "done",
+    DEAD: "dead",
+    STALLED: "dead",
+    CANCELLED: "cancelled",
+}
 
 
 def read_pages(

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.states import DEAD, DELAYED, READY
+from dibs.brokers.tables.states import DEAD, QUEUED
 
 _DISTINCT = """
 WITH RECURSIVE found (name) AS (
@@ -26,13 +26,13 @@ def queues_in(table: str, column: str, condition: str = "TRUE") -> str:
 
 
 def queues_with(*states: int) -> str:
-    """Return a query with the `name` of each queue that has jobs in these states: ready, delayed or dead."""
+    """Return a query with the `name` of each queue that has jobs in these states, which are queued or dead."""
     parts = [queues_in("dibs_jobs", "queue", f"state = {state}") for state in states]
     return " UNION ".join(f"SELECT name FROM {part}" for part in parts)  # noqa: S608 -- of constants
 
 
-# Served by dibs_ready and dibs_delayed, and by dibs_dead.
-WITH_WAITING, WITH_DEAD = queues_with(READY, DELAYED), queues_with(DEAD)
+# Served by dibs_ready and dibs_by_due, and by dibs_dead.
+WITH_WAITING, WITH_DEAD = queues_with(*QUEUED), queues_with(DEAD)
 
 
 def read(connection: Connection, which: str, *, prefix: str, hidden: Collection[str]) -> list[str]:

@@ -18,7 +18,19 @@ import msgspec
 from dibs.brokers.tables import journal, tags
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import BODY, read_time, select_list
-from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, DUE, PENDING, READY, RUNNING, STALLED
+from dibs.brokers.tables.states import (
+    CANCELLED,
+    DEAD,
+    DELAYED,
+    DONE,
+    DUE,
+    PARKED,
+    PENDING,
+    QUEUED,
+    READY,
+    RUNNING,
+    STALLED,
+)
 from dibs.ledger.job_info import (
     ENDED,
     Backlog,
@@ -39,11 +51,21 @@ from dibs.model.headers import SNOOZE_REASON, STEPS, read_tags, user_headers
 from dibs.model.message import now_ms
 from dibs.outcome import RESULT_BYTES
 
-#: The states, by their stored numbers. A delayed job that is due is reported as ready.
-_STATUSES: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled")
-_MARKS: dict[int | None, Status] = {PENDING: "pending", STALLED: "dead"}
-#: A selection numbers the statuses in this order.
-_SELECTABLE: tuple[Status, ...] = (*_STATUSES, "pending")
+#: By the stored state. A job with one of the states `_TIMED` is reported as ready once it is due.
+_STATUSES: dict[int, Status] = {
+    READY: "ready",
+    DELAYED: "delayed",
+    PARKED: "delayed",
+    PENDING: "pending",
+    STALLED: "dead",
+    RUNNING: "running",
+    DEAD: "dead",
+    DONE: "done",
+    CANCELLED: "cancelled",
+}
+_TIMED = DELAYED, PARKED
+#: A selection numbers the statuses in this order, which begins with that of their states.
+_SELECTABLE: tuple[Status, ...] = ("ready", "delayed", "running", "dead", "done", "cancelled", "pending")
 _PENDING_BIT = _SELECTABLE.index("pending")
 #: Greater than every `seq`.
 _END = 2**63 - 1
@@ -127,9 +149,9 @@ RAN_IN_RANGE = "started BETWEEN :since AND :last OR ended BETWEEN :since AND :la
 #: Tells whether a job is selected. `:statuses` has one bit for each selected status.
 FITS = f"""
 (CAST(:statuses AS BIGINT) IS NULL
- OR (1 << CASE WHEN state <> {DELAYED} THEN state WHEN due = {PENDING} THEN {_PENDING_BIT}
-               WHEN due = {STALLED} THEN {DEAD}
-               WHEN coalesce({DUE}, 0) <= :now THEN {READY} ELSE {DELAYED} END) & :statuses <> 0)
+ OR (1 << CASE WHEN state IN {_TIMED} THEN CASE WHEN due > :now THEN {DELAYED} ELSE {READY} END
+               WHEN state = {PENDING} THEN {_PENDING_BIT} WHEN state = {STALLED} THEN {DEAD}
+               ELSE state END) & :statuses <> 0)
 AND {IN_SCOPE}
 AND (CAST(:task AS TEXT) IS NULL OR task = :task)
 AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
@@ -168,23 +190,17 @@ WHERE number IN (SELECT value FROM json_each(:numbers)) ORDER BY number DESC
 """
 _IN_QUEUES = "queue BETWEEN :low AND :high"
 # Each is served by its state's own index alone. The plus signs keep SQLite from taking the primary key instead.
-_PLACES = (
-    f"SELECT seq FROM dibs_jobs WHERE state = {READY} AND {_IN_QUEUES} AND +seq < :before LIMIT :few",
-    f"SELECT seq FROM dibs_jobs WHERE state = {DELAYED} AND {_IN_QUEUES} AND +seq < :before LIMIT :few",
-    f"SELECT seq FROM dibs_jobs WHERE state = {RUNNING} AND +seq < :before LIMIT :few",
-    f"SELECT seq FROM dibs_jobs WHERE state = {DEAD} AND {_IN_QUEUES} AND +seq < :before LIMIT :few",
-    f"SELECT seq FROM dibs_jobs WHERE state = {DONE} AND state >= {DONE} AND +seq < :before LIMIT :few",
-    f"SELECT seq FROM dibs_jobs WHERE state = {CANCELLED} AND state >= {DONE} AND +seq < :before LIMIT :few",
-)
+_PLACES = {
+    state: f"SELECT seq FROM dibs_jobs WHERE state = {state} {condition} AND +seq < :before LIMIT :few"
+    for state, condition in (
+        *((state, f"AND {_IN_QUEUES}") for state in (*QUEUED, DEAD)),
+        *((RUNNING, ""), (DONE, f"AND state >= {DONE}"), (CANCELLED, f"AND state >= {DONE}")),
+    )
+}
 # Served by dibs_dead, and by the primary key of dibs_letters.
 PLACES_IN_GROUP = f"""
 SELECT seq FROM dibs_jobs WHERE state = {DEAD} AND queue BETWEEN :low AND :high AND +seq < :before
 AND coalesce({LETTER_GROUP}, :error) = :error LIMIT :few
-"""
-# Served by dibs_delayed, with one lookup per queue.
-_MARKED_PLACES = f"""
-SELECT seq FROM dibs_jobs WHERE state = {DELAYED} AND due = :mark AND +seq < :before
-AND queue IN (SELECT name FROM dibs_queues WHERE name BETWEEN :low AND :high) LIMIT :few
 """
 _QUEUES = "SELECT name FROM dibs_queues WHERE name BETWEEN ? AND ?"
 # Reads the whole table.
@@ -195,9 +211,10 @@ AND queue || '' BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM json_
 _HAS_QUEUE = "SELECT 1 FROM dibs_queues WHERE name = ?"
 # Each is served by its state's own index. A row is a task and a number of jobs. They do not group, so that the reader
 # can check the clock.
-BACKLOG = (
-    f"SELECT task, 1 FROM dibs_jobs WHERE state = {READY} AND queue = ? LIMIT ?",
-    f"SELECT task, 1 FROM dibs_jobs WHERE state = {DELAYED} AND queue = ? AND coalesce(due, 0) <> {STALLED} LIMIT ?",
+BACKLOG = tuple(
+    f"SELECT task, 1 FROM dibs_jobs WHERE state = {state} AND queue = ? LIMIT ?"
+    for state in QUEUED
+    if state != STALLED
 )
 #: The jobs that are counted between two checks of the clock.
 _BATCH = 10_000
@@ -206,7 +223,7 @@ _MOST_COUNTED = 1_000_000
 # Served by the index of the ids.
 ENDINGS = f"""
 SELECT id, state, private, task, length(result), result, note, reason, coalesce(death_error, error) FROM dibs_jobs
-WHERE id IN (SELECT value FROM json_each(?)) AND (+state >= {DEAD} OR +due = {STALLED})
+WHERE id IN (SELECT value FROM json_each(?)) AND (+state >= {DEAD} OR +state = {STALLED})
 AND queue || '' BETWEEN ? AND ?
 """
 CUT_ENDINGS = ENDINGS.replace(" result,", _SMALL_RESULT)
@@ -504,19 +521,12 @@ def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelect
         return [seq for (seq,) in connection.execute(PLACES_OF_IDS, (named, wanted["before"]))]
     if selection.statuses is None:
         return None
-    states = {_STATUSES.index(status) for status in selection.statuses if status != "pending"}
-    if READY in states:
-        states.add(DELAYED)  # their time may have come
+    states = states_of(selection.statuses) - ({STALLED} if selection.skips_stalled else set())
     is_of_group = selection.error is not None
-    searches = [(PLACES_IN_GROUP if is_of_group and state == DEAD else _PLACES[state], wanted) for state in states]
-    if DELAYED not in states:
-        marks = [mark for mark, status in _MARKS.items() if status in selection.statuses]
-        skipped = STALLED if selection.skips_stalled else None
-        searches += [(_MARKED_PLACES, wanted | {"mark": mark}) for mark in marks if mark != skipped]
     found: list[int] = []
-    for statement, values in searches:
-        room = {**values, "few": most + 1 - len(found)}
-        found += [seq for (seq,) in connection.execute(statement, room)]
+    for state in states:
+        statement = PLACES_IN_GROUP if is_of_group and state == DEAD else _PLACES[state]
+        found += [seq for (seq,) in connection.execute(statement, {**wanted, "few": most + 1 - len(found)})]
         if len(found) > most:
             return None
     return sorted(found, reverse=True)
@@ -532,7 +542,7 @@ def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
         attempt=max(1, row.attempt),
         crashes=max(0, row.crashes),
         enqueued=read_time(row.enqueued),
-        due=None if row.due in _MARKS else read_time(row.due),
+        due=read_time(row.due),
         expires=read_time(row.expires),
         started=read_time(row.started),
         ended=read_time(row.ended),
@@ -546,10 +556,14 @@ def _to_info(row: _Summary, *, now: int, prefix: str) -> JobInfo:
 
 
 def to_status(state: int, due: int | None, now: int) -> Status:
-    """Return the status of a job with this stored state and this value of `DUE`."""
-    if state != DELAYED:
-        return _STATUSES[state] if 0 <= state < len(_STATUSES) else "cancelled"
-    return _MARKS.get(due) or ("ready" if due is None or due <= now else "delayed")
+    """Return the status of a job with this stored state and time."""
+    return "ready" if state in _TIMED and (due or 0) <= now else _STATUSES.get(state, "cancelled")
+
+
+def states_of(statuses: Collection[Status]) -> set[int]:
+    """Return the stored states that jobs with these statuses can have."""
+    states = {state for state, status in _STATUSES.items() if status in statuses}
+    return states.union(_TIMED) if "ready" in statuses else states
 
 
 def _detailed(connection: Connection, infos: list[JobInfo], depth: Depth, *, is_index: bool) -> dict[str, JobInfo]:
@@ -633,7 +647,7 @@ def _to_run(values: list[Any], *, is_private: bool) -> RunInfo:
 def to_ending(values: list[Any]) -> Ending:
     """Return the ending for the columns of `ENDINGS` after the id."""
     state, private, task, result_bytes, result, note, reason, error = values
-    if state in (DEAD, DELAYED):  # the error of a stalled job is about another job
+    if state in (DEAD, STALLED):  # the error of a stalled job is about another job
         return Ending(status="dead", reason=reason, error=None if private and reason != "dependency" else error)
     if state == DONE and private:
         return Ending(status="done", note=note)

@@ -18,21 +18,21 @@ READY = f"""
 SELECT id, enqueued, due FROM dibs_jobs
 WHERE state = {states.READY} AND queue = ? AND priority = ? ORDER BY seq LIMIT ?
 """
-# Served by dibs_delayed, in its order.
+# Served by dibs_by_due, in its order.
 DUE = f"""
 SELECT id, enqueued, due FROM dibs_jobs
 WHERE state = {states.DELAYED} AND queue = ? AND due <= ? ORDER BY due LIMIT ?
 """
-# Served by dibs_delayed, in its order.
+# Served by dibs_by_due, in its order.
 PARKED = f"""
-SELECT id, enqueued, due - {states.PARKED} FROM dibs_jobs
-WHERE state = {states.DELAYED} AND queue = ? AND due BETWEEN ? AND ? ORDER BY due, seq LIMIT ?
+SELECT id, enqueued, due FROM dibs_jobs
+WHERE state = {states.PARKED} AND queue = ? AND due BETWEEN ? AND ? ORDER BY due, seq LIMIT ?
 """
 
 
 def parked_ranges(until: int) -> list[tuple[int, int]]:
     """Return the ranges of `due` of the parked jobs without a time, and with one up to `until`."""
-    return [(states.PARKED, states.PARKED), (states.PARKED + 1, states.PARKED + until)]
+    return [(0, 0), (1, until)]
 
 
 def ready_times(

@@ -54,7 +54,7 @@ CREATE TABLE dibs_bodies (
 -- Each state has an index of its own, so that a claim costs the same however many jobs are in other states. An index
 -- includes the constant state, or SQLite would read the row for it. It ends with seq, the rowid, unnamed.
 CREATE INDEX dibs_ready ON dibs_jobs (state, queue, priority DESC) WHERE state = 0;
-CREATE INDEX dibs_delayed ON dibs_jobs (state, queue, due) WHERE state = 1;
+CREATE INDEX dibs_by_due ON dibs_jobs (state, queue, due) WHERE state = 1 OR state = -1 OR state = -2 OR state = -3;
 CREATE INDEX dibs_running ON dibs_jobs (state, receipt) WHERE state = 2;
 CREATE INDEX dibs_dead ON dibs_jobs (state, queue, ended) WHERE state = 3;
 -- In the order of pruning.

@@ -25,7 +25,7 @@ _SAFE_SQLITE = (3, 51, 3)
 _OVER = "\"UPDATE dibs_workers SET boot = 'over' WHERE id = {}\""
 #: The dump of a damaged file ends with a rollback. (`.recover` would read more, but fails with Debian's sqlite3.)
 _GO_ON = "sed 's/^ROLLBACK; -- due to errors$/COMMIT;/'"
-_STRANGE = '"UPDATE dibs_jobs SET state = 0 WHERE state NOT BETWEEN 0 AND 5"'
+_STRANGE = '"UPDATE dibs_jobs SET state = 0 WHERE state NOT BETWEEN -3 AND 5"'
 
 
 def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:

@@ -26,7 +26,7 @@ _QUEUES = 100
 
 # Served by the primary key.
 _COUNTED = "SELECT queue FROM dibs_minutes WHERE minute = ? AND queue = ANY(?) AND depth IS NOT NULL"
-# Served by dibs_ready, in its order, and by dibs_delayed.
+# Served by dibs_ready, in its order, and by dibs_by_due.
 _FIRST = f"""
 SELECT (SELECT count(*) FROM (
             SELECT FROM dibs_states WHERE state = {READY} AND queue = :queue

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
-from dibs.brokers.tables.states import DELAYED, PARKED, READY
+from dibs.brokers.tables.states import DELAYED, READY
 
 #: The most rows that one transaction changes in each index.
 _BATCH = 5000
@@ -30,7 +30,7 @@ _CORRECTIONS = (
     UPDATE dibs_states SET xid = pg_current_xact_id() WHERE ctid = ANY (ARRAY(
         SELECT place FROM unnest(CAST(?1 AS text[])) AS q, LATERAL (
             SELECT ctid AS place FROM dibs_states
-            WHERE state = {DELAYED} AND due < {PARKED} AND queue = q AND xid >= {_FUTURE}
+            WHERE state = {DELAYED} AND queue = q AND xid >= {_FUTURE}
             ORDER BY xid LIMIT ?2 FOR UPDATE SKIP LOCKED) AS restored
         LIMIT ?2))
     """,  # noqa: S608 -- of constants

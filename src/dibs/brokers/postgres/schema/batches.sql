@@ -65,7 +65,7 @@ BEGIN
         IF mark.due <= now_ms THEN
             UPDATE dibs_states SET state = 0, xid = pg_current_xact_id() WHERE ctid = ANY (ARRAY(
                 SELECT ctid FROM dibs_states
-                WHERE state = 1 AND queue = of_queue AND due BETWEEN mark.due AND least(now_ms, 32503679999999)
+                WHERE state = 1 AND queue = of_queue AND due BETWEEN mark.due AND now_ms
                 ORDER BY due LIMIT greatest(wanted, 1000) FOR UPDATE SKIP LOCKED));
             mark := dibs_look(of_queue, mark);
         END IF;

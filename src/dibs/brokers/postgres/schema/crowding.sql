@@ -12,7 +12,7 @@ BEGIN
         RETURN NULL;
     END IF;
     RETURN json_build_array(
-        dibs_woken_lines(q, start, moment, 32503680000000, 32, of_key), moment, dibs_next_wake(q, moment));
+        dibs_woken_lines(q, start, moment, 9223372036854775807, 32, of_key), moment, dibs_next_wake(q, moment));
 END $$;
 
 -- The fields of `GateSnapshot`, all from one snapshot. `marks` has the bookmark of each queue.

@@ -150,9 +150,9 @@ BEGIN
     RETURN NULL;
 END $$;
 
--- Deletes those of these jobs that are delayed until one of `dues`, and returns their rows. It is a function because
+-- Deletes the pending and stalled jobs among these, and returns their rows. It is a function because
 -- planning the statement takes longer than running it. The plus sign rules out the indexes of the states.
-CREATE FUNCTION dibs_take_pending(ids text[], dues bigint[]) RETURNS TABLE (
+CREATE FUNCTION dibs_take_pending(ids text[]) RETURNS TABLE (
     id text, priority integer, due bigint, expires bigint, attempt bigint, crashes bigint, suspect smallint,
     enqueued bigint, unknown_since bigint, keep bigint, private smallint, task text, content_type text, headers text,
     properties text, error text, body bytea, queue text, state smallint, started bigint, ended bigint, worker text,
@@ -165,7 +165,7 @@ BEGIN
     RETURN QUERY
     WITH gone AS (
         DELETE FROM dibs_states
-        WHERE seq = ANY (ARRAY(SELECT seq FROM dibs_calls WHERE id = ANY (ids))) AND +state = 1 AND +due = ANY (dues)
+        WHERE seq = ANY (ARRAY(SELECT seq FROM dibs_calls WHERE id = ANY (ids))) AND +state IN (-2, -3)
         RETURNING *),
     calls AS (DELETE FROM dibs_calls WHERE seq = ANY (ARRAY(SELECT seq FROM gone)) RETURNING id),
     bodies AS (DELETE FROM dibs_bodies WHERE job = ANY (ARRAY(SELECT id FROM calls)))

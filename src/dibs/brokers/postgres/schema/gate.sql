@@ -1,8 +1,8 @@
 -- Gated jobs, and schedules. The rules are in sql/gate/, and gate_table.py calls these functions.
 --
 -- A job's row in dibs_states decides between a claim, a merge and a cancel, so it is locked before the job's rows in
--- dibs_waiting. The gate sets its columns `keys` and `unique_key`. The number 32503680000000 is the year 3000, which is
--- added to the `due` of a parked job. "+ 0" keeps the planner from a wrong index.
+-- dibs_waiting. The gate sets its columns `keys` and `unique_key`. The state -1 is parked. "+ 0" keeps the planner
+-- from a wrong index.
 
 -- An index of the parked jobs. A row whose job is not parked is stale, and a claim removes it.
 CREATE TABLE dibs_waiting (
@@ -94,8 +94,7 @@ SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bit
 SET jit = off AS $$
 BEGIN
     RETURN QUERY
-    SELECT wanted, c.id, s.queue,
-           CASE WHEN s.due BETWEEN 32503680000000 AND 65007359999999 THEN nullif(s.due - 32503680000000, 0) ELSE s.due END,
+    SELECT wanted, c.id, s.queue, nullif(s.due, 0),
            s.priority, c.expires, c.attempt, c.crashes, c.task, dibs_keys(c.headers), convert_to(c.headers, 'UTF8'),
            -- The seq of a retry says nothing about the age of its arguments.
            coalesce(s.last_call, CASE WHEN c.attempt = 1 AND c.crashes = 0 AND c.unknown_since IS NULL THEN wanted END, 0)
@@ -123,7 +122,7 @@ DECLARE
         SELECT place FROM dibs_waiting WHERE of_queue = q AND line = '!' AND rank = 0 AND coalesce(turn, 0) = 0
         AND place + 0 >= start ORDER BY place + 0 LIMIT most);
     locked bigint[] := ARRAY(
-        SELECT seq FROM dibs_states WHERE seq = ANY (listed) AND state + 0 = 1 AND keys IS NULL
+        SELECT seq FROM dibs_states WHERE seq = ANY (listed) AND state + 0 = -1 AND keys IS NULL
         ORDER BY seq FOR UPDATE SKIP LOCKED);
 BEGIN
     PERFORM dibs_remove_stale(listed) WHERE cardinality(locked) < cardinality(listed);
@@ -142,7 +141,7 @@ BEGIN
     FOR bucket IN SELECT DISTINCT hashtext(key) & 255 FROM unnest(wanted) AS key ORDER BY 1 LOOP
         PERFORM pg_advisory_xact_lock('dibs_merges'::regclass::integer, bucket);
     END LOOP;
-    locked := ARRAY(SELECT seq FROM dibs_states WHERE unique_key = ANY (wanted) AND state::integer = 1 FOR UPDATE);
+    locked := ARRAY(SELECT seq FROM dibs_states WHERE unique_key = ANY (wanted) AND state::integer = -1 FOR UPDATE);
     RETURN QUERY SELECT * FROM dibs_gated_jobs(locked);
 END $$;
 
@@ -208,7 +207,7 @@ DECLARE
 BEGIN
     FOR job IN SELECT jsonb_array_elements(jobs) LOOP
         UPDATE dibs_states
-        SET state = 1, due = (job ->> 1)::bigint, priority = (job ->> 2)::integer,
+        SET state = -1, due = (job ->> 1)::bigint, priority = (job ->> 2)::integer,
             lane = dibs_lane((job ->> 2)::integer), keys = job ->> 4, unique_key = job ->> 5
         WHERE seq = (job ->> 0)::bigint;
         UPDATE dibs_calls SET expires = (job ->> 3)::bigint
@@ -256,7 +255,7 @@ BEGIN
     RETURN to_json(ARRAY(
         SELECT coalesce(
             (SELECT json_build_array(coalesce(turn, 0), place, queue <> q, keys) FROM dibs_states
-             WHERE seq = place AND state + 0 = 1),
+             WHERE seq = place AND state + 0 = -1),
             json_build_array(coalesce(turn, 0), place, false, NULL))
         FROM dibs_waiting
         WHERE of_queue = q AND line = of_line AND rank = of_rank AND (coalesce(turn, 0), place + 0) >= (first_turn, start)
@@ -363,7 +362,7 @@ SET jit = off AS $$
 BEGIN
     DELETE FROM dibs_waiting WHERE ctid = ANY (ARRAY(
         SELECT ctid FROM dibs_waiting
-        WHERE place = ANY (seqs) AND (SELECT state FROM dibs_states WHERE seq = place) IS DISTINCT FROM 1
+        WHERE place = ANY (seqs) AND (SELECT state FROM dibs_states WHERE seq = place) IS DISTINCT FROM -1
         FOR UPDATE SKIP LOCKED));
 END $$;
 
@@ -376,7 +375,7 @@ DECLARE
     listed bigint[] := ARRAY(
         SELECT place FROM dibs_waiting WHERE of_queue = q AND deadline >= start AND deadline < moment
         ORDER BY deadline LIMIT most);
-    locked bigint[] := ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY (listed) AND state + 0 = 1 FOR UPDATE SKIP LOCKED);
+    locked bigint[] := ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY (listed) AND state + 0 = -1 FOR UPDATE SKIP LOCKED);
 BEGIN
     PERFORM dibs_remove_stale(listed);
     RETURN QUERY SELECT seq FROM dibs_calls WHERE seq = ANY (locked) AND expires < moment;
@@ -387,7 +386,7 @@ CREATE FUNCTION dibs_await_parked(seqs bigint[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off SET lock_timeout = '200ms' AS $$
 BEGIN
-    PERFORM FROM dibs_states WHERE seq = ANY (seqs) AND state + 0 = 1 FOR UPDATE;
+    PERFORM FROM dibs_states WHERE seq = ANY (seqs) AND state + 0 = -1 FOR UPDATE;
 EXCEPTION WHEN lock_not_available OR deadlock_detected THEN
     RETURN;
 END $$;
@@ -420,17 +419,17 @@ BEGIN
         RETURN;
     END IF;
     FOR attempt IN 1..2 LOOP
-        locked := ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY (seqs) AND state + 0 = 1 FOR UPDATE SKIP LOCKED);
+        locked := ARRAY(SELECT seq FROM dibs_states WHERE seq = ANY (seqs) AND state + 0 = -1 FOR UPDATE SKIP LOCKED);
         EXIT WHEN attempt = 2 OR cardinality(locked) = cardinality(seqs);
         PERFORM dibs_await_parked(seqs);
     END LOOP;
     expired := ARRAY(SELECT seq FROM dibs_calls WHERE seq = ANY (locked) AND expires < moment);
     WITH started_jobs AS (
         UPDATE dibs_states
-        SET state = 2, receipt = new_receipt, started = moment, queue = q, due = nullif(due - 32503680000000, 0),
+        SET state = 2, receipt = new_receipt, started = moment, queue = q, due = nullif(due, 0),
             xid = pg_current_xact_id(), keys = CASE WHEN seq <> ALL (expired) THEN keys END,
             unique_key = CASE WHEN seq <> ALL (expired) THEN unique_key END
-        WHERE seq = ANY (locked) AND (due - 32503680000000 <= moment OR seq = ANY (expired))
+        WHERE seq = ANY (locked) AND (due <= moment OR seq = ANY (expired))
             AND (last_call IS NULL OR NOT limits ? seq::text OR limits -> seq::text = dibs_limit(keys))
         RETURNING seq)
     SELECT array_agg(seq) INTO held FROM started_jobs;

@@ -23,7 +23,7 @@ BEGIN
                     SELECT FROM dibs_states WHERE state = 0 AND queue = name AND lane = wanted AND xid >= since
                     ORDER BY xid LIMIT 1) AS first
                 LIMIT 1) END,
-            (SELECT true FROM dibs_states WHERE state = 1 AND due < 32503680000000 AND queue = name AND xid >= since
+            (SELECT true FROM dibs_states WHERE state = 1 AND queue = name AND xid >= since
              ORDER BY xid LIMIT 1),
             (SELECT true FROM dibs_waiting WHERE of_queue = name AND xid >= since ORDER BY xid LIMIT 1))) END;
 END $$;

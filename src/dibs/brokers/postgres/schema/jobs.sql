@@ -46,9 +46,8 @@ CREATE TABLE dibs_states (
     autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 2000
 );
 CREATE INDEX dibs_ready ON dibs_states (queue, lane DESC, xid, seq) WHERE state = 0;
-CREATE INDEX dibs_delayed ON dibs_states (queue, due, seq) WHERE state = 1;
--- The number is the year 3000, which is added to the `due` of a parked job.
-CREATE INDEX dibs_newly_delayed ON dibs_states (queue, xid) WHERE state = 1 AND due < 32503680000000;
+CREATE INDEX dibs_by_due ON dibs_states (state, queue, due, seq) WHERE state IN (1, -1, -2, -3);
+CREATE INDEX dibs_newly_delayed ON dibs_states (queue, xid) WHERE state = 1;
 CREATE INDEX dibs_running ON dibs_states (receipt) WHERE state = 2;
 CREATE INDEX dibs_dead ON dibs_states (queue, ended, seq) INCLUDE (error_group) WHERE state = 3;
 

@@ -42,7 +42,7 @@ BEGIN
     SELECT key, wanted, id FROM unnest(keys, seqs) AS given (key, wanted),
         LATERAL (SELECT id FROM dibs_calls WHERE seq = wanted LIMIT 1) AS call
     WHERE (SELECT true FROM dibs_order WHERE job = id) IS NULL
-        AND (SELECT true FROM dibs_states WHERE seq = wanted AND state + 0 = 1 FOR UPDATE SKIP LOCKED)
+        AND (SELECT true FROM dibs_states WHERE seq = wanted AND state + 0 = -1 FOR UPDATE SKIP LOCKED)
     ON CONFLICT DO NOTHING;
 END $$;
 

@@ -108,20 +108,20 @@ EXCEPTION
     WHEN raise_exception THEN RETURN false;
 END $$;
 
--- As `ENDINGS` in tables/queries.py. The number is the `due` of a stalled job. Served by the indexes of the ids.
+-- As `ENDINGS` in tables/queries.py. Served by the indexes of the ids.
 CREATE FUNCTION dibs_read_job(job_id text) RETURNS TABLE (status text, result json, reason text, error text)
 LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET jit = off AS $$
 DECLARE
     known record;
 BEGIN
-    SELECT job.state, job.due, job.private = 1 AS is_private, job.result, job.note, job.reason,
+    SELECT job.state, job.private = 1 AS is_private, job.result, job.note, job.reason,
            coalesce(job.death_error, job.error) AS error
     INTO known FROM dibs_jobs AS job WHERE job.seq = coalesce(
         (SELECT seq FROM dibs_calls WHERE id = job_id),
         (SELECT seq FROM dibs_calls WHERE id = (SELECT merged.job FROM dibs_merges AS merged WHERE call = job_id)));
     IF NOT FOUND THEN
         RETURN;
-    ELSIF known.state = 3 OR (known.state = 1 AND known.due = 65007359999998) THEN
+    ELSIF known.state IN (3, -3) THEN
         status := 'dead';
         reason := known.reason;
         error := CASE WHEN NOT known.is_private OR known.reason = 'dependency' THEN known.error END;

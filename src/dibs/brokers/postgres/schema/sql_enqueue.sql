@@ -71,9 +71,6 @@ BEGIN
             'dibs-keys', keys || jsonb_build_object('called', now_ms, 'first_call', coalesce(due, now_ms)));
         due := least(coalesce(due, now_ms) + (keys->'debounce')::bigint, now_ms + 34560000000);
     END IF;
-    IF keys IS NOT NULL THEN  -- it is parked until a worker admits it to the gate
-        due := 32503680000000 + coalesce(due, 0);
-    END IF;
 
     IF options->>'id' IS NOT NULL AND dibs_is_taken(job_id) THEN
         RETURN NULL;
@@ -90,7 +87,9 @@ BEGIN
     INSERT INTO dibs_states (seq, queue, priority, lane, keep, state, due)
     VALUES (
         made, queue, priority, dibs_lane(priority), coalesce(entry->>'keep', '86400')::numeric * 1000,
-        CASE WHEN due > now_ms THEN 1 ELSE 0 END, due);
+        -- A job with keys is parked until a worker admits it to the gate.
+        CASE WHEN keys IS NOT NULL THEN -1 WHEN due > now_ms THEN 1 ELSE 0 END,
+        CASE WHEN keys IS NULL THEN due ELSE coalesce(due, 0) END);
     IF is_apart THEN
         INSERT INTO dibs_bodies (job, body) VALUES (job_id, body);
     END IF;

@@ -138,7 +138,7 @@ CREATE TYPE dibs_head AS (lane smallint, xid xid8, seq bigint);
 CREATE TYPE dibs_bookmark AS (
     seen  pg_snapshot,
     own   xid8,           -- the transaction that looked, if it had written; a snapshot does not list it
-    due   bigint,         -- the year 3000 if no job is delayed
+    due   bigint,         -- the largest bigint if no job is delayed
     heads dibs_head[]   -- the best lane first
 );
 
@@ -167,13 +167,13 @@ BEGIN
             seqs[head.lane] := head.seq;
         END LOOP;
         SELECT least(mark.due, min(due)) INTO first_due FROM (
-            SELECT due FROM dibs_states WHERE state = 1 AND due < 32503680000000 AND queue = of_queue AND xid >= since
+            SELECT due FROM dibs_states WHERE state = 1 AND queue = of_queue AND xid >= since
             ORDER BY xid) AS newly_delayed;
     END IF;
     SELECT seen, own,
         coalesce((
-            SELECT due FROM dibs_states WHERE state = 1 AND queue = of_queue AND due >= first_due AND due < 32503680000000
-            ORDER BY due LIMIT 1), 32503680000000),
+            SELECT due FROM dibs_states WHERE state = 1 AND queue = of_queue AND due >= first_due
+            ORDER BY due LIMIT 1), 9223372036854775807),
         ARRAY(
             SELECT (lane, xid, seq)::dibs_head FROM generate_series(19, 0, -1) AS wanted, LATERAL (
                 SELECT lane, xid, seq FROM dibs_states
@@ -197,7 +197,7 @@ BEGIN
         CONTINUE WHEN EXISTS (SELECT FROM dibs_queues WHERE name = queue AND is_paused = 1);
         mark := dibs_look(queue, marks[place]::dibs_bookmark);
         has_ready := cardinality(mark.heads) > 0;
-        due := nullif(mark.due, 32503680000000);
+        due := nullif(mark.due, 9223372036854775807);
         bookmark := mark;
         RETURN NEXT;
     END LOOP;

@@ -33,7 +33,7 @@ _UNFINISHED = """(
 ) AS job"""
 _STEP_OF_COVER = "LATERAL (SELECT * FROM dibs_steps WHERE job = cover.job LIMIT 1)"
 _JOB_OF_COVER = """LATERAL (
-    SELECT id, headers, state, due
+    SELECT id, headers, state
     FROM dibs_calls AS call, LATERAL (SELECT * FROM dibs_states WHERE seq = call.seq LIMIT 1) AS own
     WHERE id = cover.job LIMIT 1
 ) AS found"""

@@ -14,10 +14,10 @@ from dibs.brokers.sql.ledger import runs
 from dibs.brokers.sql.pauses import pause_table
 from dibs.brokers.tables import occupied, tags
 from dibs.brokers.tables.ledger import queue_stats
-from dibs.brokers.tables.states import RUNNING
+from dibs.brokers.tables.states import READY, RUNNING
 
 _FIND = """
-SELECT id, state, coalesce(receipt, 0), due FROM json_array_elements_text(CAST(?1 AS json)) AS wanted,
+SELECT id, state, coalesce(receipt, 0) FROM json_array_elements_text(CAST(?1 AS json)) AS wanted,
     LATERAL (SELECT * FROM dibs_jobs WHERE seq = (SELECT seq FROM dibs_calls WHERE id = wanted) LIMIT 1) AS found
 WHERE starts_with(queue, ?2)
 """
@@ -44,7 +44,7 @@ _ADD_TAGS = ByColumns("""
 INSERT INTO dibs_tags (job, name, text) SELECT * FROM unnest(CAST(? AS text[]), CAST(? AS text[]), CAST(? AS bytea[]))
 """)
 
-# Served by dibs_ready and dibs_delayed, in their order.
+# Served by dibs_ready and dibs_by_due, in their order.
 _FIND_PAUSED = """
 SELECT task, id
 FROM (SELECT seq FROM dibs_states WHERE {} AND queue = :queue ORDER BY {} LIMIT :most) AS found,
@@ -59,6 +59,11 @@ FROM (SELECT name, is_paused FROM dibs_queues UNION ALL SELECT name, 0 FROM ({_U
 _SEARCHES = queue_stats.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
 
 
+def index_order(part: str) -> str:
+    """Return the order of the index that serves a range of `job_table.WAITING`."""
+    return "lane DESC, xid, seq" if part == f"state = {READY}" else "due, seq"
+
+
 REPLACED = {
     cancel_requests.FIND: _FIND,
     cancel_requests.REQUEST: _REQUEST,
@@ -67,10 +72,7 @@ REPLACED = {
     pending.EXPIRING: swap(pending.EXPIRING, "dibs_jobs", "dibs_calls"),
     runs.ADD_LOST: _ADD_LOST,
     tags.INSERT: _ADD_TAGS,
-    **{
-        shared: _FIND_PAUSED.format(part, "due, seq" if "due" in part else "lane DESC, xid, seq")
-        for part, shared in pause_table.FIND_JOBS.items()
-    },
+    **{shared: _FIND_PAUSED.format(part, index_order(part)) for part, shared in pause_table.FIND_JOBS.items()},
     queue_list.UNLISTED: _UNLISTED,
     **{search: swap(search, "dibs_jobs", "dibs_states") for search in _SEARCHES},
     workers.ADD_WITH_ID: swap(workers.ADD_WITH_ID, "VALUES", "OVERRIDING SYSTEM VALUE VALUES"),

@@ -14,7 +14,7 @@ FROM json_array_elements(CAST(?1 AS json)) WITH ORDINALITY AS given (pair, place
 _JOB = f"""JOIN
 LATERAL (SELECT seq, id, task, (?2 = 1 OR {journal.HAS_HEADER}) AS counts FROM dibs_calls
          WHERE id = asked OFFSET 0) AS call
-CROSS JOIN LATERAL (SELECT queue, state, due FROM dibs_jobs AS job WHERE job.seq = call.seq OFFSET 0) AS states
+CROSS JOIN LATERAL (SELECT queue, state FROM dibs_jobs AS job WHERE job.seq = call.seq OFFSET 0) AS states
 """
 _ENTRIES = f"""
 LEFT JOIN LATERAL (SELECT start, data FROM dibs_journal

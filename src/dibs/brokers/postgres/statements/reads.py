@@ -16,7 +16,7 @@ from dibs.brokers.tables import queries, ready, tags
 from dibs.brokers.tables.ledger import bulk_reads, letter_groups, queue_stats, unfinished
 from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
-from dibs.brokers.tables.states import CANCELLED, DONE, READY
+from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PARKED, READY
 from dibs.ledger.statistics import Minute
 from dibs.outcome import RESULT_BYTES
 
@@ -150,7 +150,7 @@ SELECT 1 FROM dibs_finished WHERE length(result) > {RESULT_BYTES} AND seq = ANY 
 _SELECTING_BY_STATE = (
     *(queries.BY_SEQ, queries.FITTING_AMONG, bulk_reads.AMONG, ready.DUE, ready.PARKED),
     *(queue_stats.OVER, queue_stats.DEAD, queue_stats.DEAD_LAST, dead_letters.SMALL_LETTERS),
-    *(moving.NEXT["delayed"], moving.NEXT["dead"], moving.NEXT_PARKED, moving.NEXT_DUE),
+    *(moving.NEXT[DELAYED], moving.NEXT[PARKED], moving.NEXT[DEAD], moving.NEXT_PARKED, moving.NEXT_DUE),
     *(moving.MARKED, *moving.COUNT_STAYING),
     *(letter_groups.WITHOUT_ROW, letter_groups.EXAMPLES),
 )
@@ -181,7 +181,7 @@ _OWN = {
     queries.TASKS: _TASKS,
     ready.NEXT_PRIORITY: _NEXT_PRIORITY,
     ready.READY: _by_state(_READY),
-    moving.NEXT["ready"]: _by_state(_NEXT_TO_MOVE),
+    moving.NEXT[READY]: _by_state(_NEXT_TO_MOVE),
     queue_stats.MINUTES: _MINUTES,
     queue_stats.ADD_HOURS: _ADD_HOURS,
     queue_stats.SET_DEPTH: _SET_DEPTH,

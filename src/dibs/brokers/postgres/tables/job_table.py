@@ -20,6 +20,7 @@ from dibs.brokers.contract import PurgeState
 from dibs.brokers.postgres import enqueueing, timeouts
 from dibs.brokers.postgres.clock import ServerClock
 from dibs.brokers.postgres.errors import Refused
+from dibs.brokers.postgres.statements.jobs import index_order
 from dibs.brokers.postgres.tables.gate_table import PostgresGateTable
 from dibs.brokers.sql import claimed_rows, rows
 from dibs.brokers.sql.job_table import (
@@ -38,7 +39,7 @@ from dibs.brokers.sql.retries_and_ends import Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, Receipt, receipts_of
 from dibs.brokers.tables.connection import Connection, Cursor
 from dibs.brokers.tables.ledger.queue_stats import Begun
-from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, PARKED, PENDING, READY, RUNNING, STALLED
+from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, PARKED, READY, RUNNING
 from dibs.ledger.job_info import PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
 from dibs.model.journal import in_batches
@@ -77,7 +78,7 @@ FROM dibs_peek(?1, ?2)
 """
 _CLAIM = "SELECT * FROM dibs_claim(?, ?, ?, ?, ?, ?)"
 _CLAIM_MANY = "SELECT * FROM dibs_claim_many(?, ?, ?, ?, ?, 1, ?)"
-_TAKE_PENDING = f"SELECT * FROM dibs_take_pending(?, '{{{STALLED}, {PENDING}}}')"
+_TAKE_PENDING = "SELECT * FROM dibs_take_pending(?)"
 _SETTLE = "SELECT dibs_settle(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _SETTLE_MANY = "SELECT dibs_settle_many(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _FINISH = "SELECT dibs_finish(?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
@@ -159,13 +160,13 @@ emptied AS (
     WHERE seq = ANY(ARRAY(SELECT seq FROM gone WHERE keep > 0)) AND private = 1),
 unkept AS (DELETE FROM dibs_calls WHERE seq = ANY(ARRAY(SELECT seq FROM gone WHERE keep <= 0)))
 {_REMOVED}"""
-# Served by dibs_ready and dibs_delayed, in their order. Producers' clocks differ, so `seq` decides where it can.
+# Served by dibs_ready and dibs_by_due, in their order. Producers' clocks differ, so `seq` decides where it can.
 _PURGE = {
     state: [
         _DELETE.format(f"""seq = ANY(ARRAY(
             SELECT seq FROM dibs_states WHERE {part} AND queue = :queue AND (+seq <= :seq OR :time >= (
                 SELECT coalesce(enqueued, 0) FROM dibs_calls AS call WHERE call.seq = dibs_states.seq))
-            ORDER BY {"due" if "due" in part else "lane DESC, xid, seq"} LIMIT :most FOR UPDATE SKIP LOCKED))""")
+            ORDER BY {index_order(part)} LIMIT :most FOR UPDATE SKIP LOCKED))""")
         for part in parts
     ]
     for state, parts in WAITING.items()
@@ -177,9 +178,8 @@ UPDATE dibs_states AS job SET state = :state, due = :due, receipt = :receipt, xi
 WHERE seq = ANY(ARRAY(
     SELECT (SELECT seq FROM dibs_calls WHERE id = wanted)
     FROM json_array_elements_text(CAST(:ids AS json)) AS wanted))
-    AND (coalesce(due, 0) < {PARKED} OR keys IS NOT NULL OR (
-        SELECT CAST(dibs_keys(headers) AS json) -> 'unique' IS NULL AND job.due < {STALLED}
-        FROM dibs_calls AS call WHERE call.seq = job.seq))
+    AND (+state <> {PARKED} OR keys IS NOT NULL OR (
+        SELECT CAST(dibs_keys(headers) AS json) -> 'unique' IS NULL FROM dibs_calls AS call WHERE call.seq = job.seq))
     AND {{}}
 RETURNING (SELECT id FROM dibs_calls AS call WHERE call.seq = job.seq), queue
 """

@@ -70,9 +70,10 @@ _PLACE = "SELECT next FROM dibs_index"
 # Served by the primary key.
 _BESIDE = "SELECT id, data FROM dibs_index_beside WHERE id IN (SELECT value FROM json_each(?))"
 _GONE = "SELECT id FROM dibs_index_beside WHERE gone IS NOT NULL AND id IN (SELECT value FROM json_each(?))"
-# Served by dibs_delayed.
-_GATED = f"SELECT count(*) FROM dibs_jobs WHERE state = {DELAYED} AND queue = ? AND due BETWEEN ? AND ?"  # noqa: S608
-_DELAYED_TASKS = f"SELECT DISTINCT task FROM dibs_jobs WHERE state = {DELAYED} AND due > ? AND due < ?"  # noqa: S608
+# Served by dibs_by_due.
+_GATED = f"SELECT count(*) FROM dibs_jobs WHERE state = {PARKED} AND queue = ? AND due <= ?"  # noqa: S608
+_PENDING = f"SELECT count(*) FROM dibs_jobs WHERE state = {PENDING} AND queue = ?"  # noqa: S608
+_DELAYED_TASKS = f"SELECT DISTINCT task FROM dibs_jobs WHERE state = {DELAYED} AND due > ?"  # noqa: S608
 
 # The starts of workers that follow a known one. Reads the whole table, which is small.
 _KNOWN_CHANGES = """
@@ -190,20 +191,19 @@ class RabbitLedger(TableLedger):
     def count_gated(self, queues: Collection[str]) -> tuple[dict[str, int], dict[str, int]]:
         """Return the numbers of gated jobs that are due and have not ended, and of pending jobs, by queue."""
 
-        def count(connection: sqlite3.Connection, *times: int) -> dict[str, int]:
-            return {queue: connection.execute(_GATED, (queue, *times)).fetchone()[0] for queue in queues}
+        def count(connection: sqlite3.Connection, statement: str, *times: int) -> dict[str, int]:
+            return {queue: connection.execute(statement, (queue, *times)).fetchone()[0] for queue in queues}
 
         self.refresh()
         return self._follower().ask(
-            lambda connection: (count(connection, PARKED, PARKED + now_ms()), count(connection, PENDING, PENDING))
+            lambda connection: (count(connection, _GATED, now_ms()), count(connection, _PENDING))
         )
 
     def find_delayed_plain_tasks(self) -> list[str]:
         """Return the tasks that have jobs in the delay queues."""
         self.refresh()
-        times = now_ms(), min(PARKED, PENDING)
         return self._follower().ask(
-            lambda connection: [task for (task,) in connection.execute(_DELAYED_TASKS, times)]
+            lambda connection: [task for (task,) in connection.execute(_DELAYED_TASKS, (now_ms(),))]
         )
 
     def jobs(self, selection: JobSelection, *, limit: int, after: str | None = None) -> Page:

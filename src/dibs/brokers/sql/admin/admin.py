@@ -30,7 +30,7 @@ from dibs.brokers.sql.schedules.store import SqlSchedules
 from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.ledger import audit
-from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, RUNNING
+from dibs.brokers.tables.states import DEAD, PENDING, RUNNING
 from dibs.errors import BrokerError, UnknownQueue
 from dibs.ledger.audit import AuditRecord
 from dibs.model.diagnostics import Diagnostics
@@ -49,7 +49,7 @@ _RESUME = "UPDATE dibs_queues SET is_paused = 0 WHERE name = ? AND is_paused = 1
 _COUNT = "(SELECT count(*) FROM dibs_jobs WHERE {} AND queue = name)"
 _READY, _DELAYED = (" + ".join(map(_COUNT.format, WAITING[state])) for state in ("ready", "delayed"))
 _DEAD = _COUNT.format(f"state = {DEAD}")
-_PENDING = _COUNT.format(f"state = {DELAYED} AND due = {PENDING}")
+_PENDING = _COUNT.format(f"state = {PENDING}")
 _ALL_QUEUES = f"SELECT name, is_paused, {_READY}, {_DELAYED}, {_DEAD}, {_PENDING} FROM dibs_queues"
 _NAMED_QUEUES = f"{_ALL_QUEUES} WHERE name IN (SELECT value FROM json_each(:names))"
 _RUNNING = f"SELECT queue, count(*) FROM dibs_jobs WHERE state = {RUNNING} GROUP BY queue"

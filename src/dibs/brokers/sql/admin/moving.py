@@ -25,7 +25,7 @@ from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.brokers.tables import journal, queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import BODY
-from dibs.brokers.tables.states import DEAD, DELAYED, IS_PARKED, READY, RUNNING
+from dibs.brokers.tables.states import DEAD, DELAYED, PARKED, READY, RUNNING
 from dibs.errors import BrokerError, HandoverUncertain, UnknownQueue
 from dibs.model.headers import JOURNAL
 from dibs.model.message import Message
@@ -42,17 +42,17 @@ CANDIDATES = f"SELECT seq, {queries.BODY_SIZE} FROM dibs_jobs"  # noqa: S608 -- 
 IS_MOVABLE = """(headers IS NULL OR 0 = coalesce((
     SELECT unfinished + stalled FROM dibs_flows WHERE flow = (SELECT flow FROM dibs_steps WHERE job = id)), 0))"""
 #: The order of each state's index.
-_ORDERS: dict[MoveState, str] = {"ready": "priority DESC, seq", "delayed": "due, seq", "dead": "ended, seq"}
+_ORDERS = {READY: "priority DESC, seq", DELAYED: "due, seq", PARKED: "due, seq", DEAD: "ended, seq"}
 # Each is served by its state's index, in its order.
 NEXT = {
-    state: f"{CANDIDATES} WHERE state = {_STATES[state]} AND queue = ? AND {IS_MOVABLE} ORDER BY {order} LIMIT ?"
+    state: f"{CANDIDATES} WHERE state = {state} AND queue = ? AND {IS_MOVABLE} ORDER BY {order} LIMIT ?"
     for state, order in _ORDERS.items()
 }
 #: Parked and delayed jobs that are due count as ready.
 NEXT_PARKED = f"{CANDIDATES} WHERE {WAITING['ready'][1]} AND queue = :queue AND {IS_MOVABLE} LIMIT {BATCH}"
 NEXT_DUE = f"""
 {CANDIDATES} WHERE {WAITING["ready"][2]} AND queue = :queue AND {IS_MOVABLE}
-ORDER BY {_ORDERS["delayed"]} LIMIT {BATCH}
+ORDER BY {_ORDERS[DELAYED]} LIMIT {BATCH}
 """
 # Served by the index of the keys and positions.
 _ORDERED = f"""
@@ -62,7 +62,7 @@ ORDER BY limit_key, position LIMIT {BATCH}
 # Served by the index of the ids.
 PARKED_AMONG = f"""
 SELECT id, queue, seq, {queries.BODY_SIZE} FROM dibs_jobs
-WHERE id IN (SELECT value FROM json_each(?)) AND +{IS_PARKED} AND {IS_MOVABLE}
+WHERE id IN (SELECT value FROM json_each(?)) AND +state = {PARKED} AND {IS_MOVABLE}
 """  # noqa: S608
 # Served by dibs_running: no worker has the id 0.
 MARKED = f"""
@@ -339,7 +339,6 @@ def _try_insert(session: Session, changing: Transaction, pieces: Sequence[MoveIt
         changing.insert_arrivals([(piece.message, piece.letter) for piece in pieces])
         for piece in pieces:
             if JOURNAL in piece.message.headers:
-                journal.delete(connection, [piece.id])  # of a job with this id that an older version has deleted
                 journal.add(connection, piece.id, piece.journal)
         connection.execute("RELEASE arrivals").fetchall()  # a driver may report a fault only when a result is read
     except session.jobs.faults as fault:
@@ -373,9 +372,11 @@ def _find_among(connection: Connection, ids: Sequence[str], queues: Collection[s
 
 
 def _find_next(connection: Connection, queue: str, state: MoveState, now: Callable[[], int]) -> list[tuple[int, int]]:
-    found = connection.execute(NEXT[state], (queue, BATCH)).fetchall()
-    if found or state != "ready":
+    found = connection.execute(NEXT[_STATES[state]], (queue, BATCH)).fetchall()
+    if found or state == "dead":
         return found
+    if state == "delayed":
+        return connection.execute(NEXT[PARKED], (queue, BATCH)).fetchall()
     wanted = {"queue": queue, "now": now()}
     return connection.execute(NEXT_DUE, wanted).fetchall() or connection.execute(NEXT_PARKED, wanted).fetchall()
 

@@ -198,11 +198,11 @@ class MemberRecords:
 
     def _hold(self, message: Message, old: rows.JobRow, cause: Cause | None, *, is_revived: bool) -> Rewritten:
         message = pending.hold(message)
-        row = rows.to_row(message, "")
+        row = pending.to_row(message, "")
         if cause is not None:
-            row.due, row.reason, row.death_error, row.ended = STALLED, "dependency", cause.error, self._now
+            row.state, row.reason, row.death_error, row.ended = STALLED, "dependency", cause.error, self._now
         elif not is_revived:
-            row.due, row.reason, row.death_error, row.ended = old.due, old.reason, old.death_error, old.ended
+            row.state, row.reason, row.death_error, row.ended = old.state, old.reason, old.death_error, old.ended
         return Rewritten(message, row, is_newly_stalled=cause is not None, is_revived=is_revived)
 
     def _to_record(self, event: JobEnded, done: Done | None) -> FlowRecord:

@@ -1,7 +1,6 @@
 """How a job that waits for other jobs is stored. No I/O.
 
-It is a delayed row that never becomes due. Its own time, expiry and keys are kept in a header, so that neither
-the gate nor an older version of dibs acts on them.
+Its own time, expiry and keys are kept in a header, so that nothing acts on them before its release.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from dibs.brokers.sql import rows
 from dibs.brokers.tables.states import PENDING
 from dibs.model.flows import FLOW, inputs_of
 from dibs.model.keys import KEYS
@@ -28,9 +28,14 @@ class _Held(msgspec.Struct, omit_defaults=True):
     keys: Any = None
 
 
-def to_stored(messages: Iterable[Message]) -> list[Message]:
-    """Return new jobs in their order, with `hold` applied to the members that have inputs."""
-    return [hold(message) if FLOW in message.headers and inputs_of(message) else message for message in messages]
+def to_stored(messages: Iterable[Message], prefix: str) -> tuple[list[Message], list[rows.JobRow]]:
+    """Return new jobs in their order, and their rows. The members that have inputs are held."""
+    stored, new = [], []
+    for message in messages:
+        is_pending = FLOW in message.headers and inputs_of(message)
+        stored.append(hold(message) if is_pending else message)
+        new.append((to_row if is_pending else rows.to_row)(stored[-1], prefix))
+    return stored, new
 
 
 def hold(message: Message) -> Message:
@@ -38,7 +43,14 @@ def hold(message: Message) -> Message:
     headers = dict(message.headers)
     if held := msgspec.to_builtins(_Held(message.due, message.expires, headers.pop(KEYS, None))):
         headers[_HELD] = held
-    return replace(message, headers=headers, due=PENDING, expires=None)
+    return replace(message, headers=headers, due=None, expires=None)
+
+
+def to_row(held: Message, prefix: str) -> rows.JobRow:
+    """Return the row for the result of `hold`."""
+    row = rows.to_row(held, prefix)
+    row.state = PENDING
+    return row
 
 
 def restore(message: Message) -> Message:

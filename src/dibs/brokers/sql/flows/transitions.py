@@ -228,7 +228,7 @@ class FlowTransitions:
         for page in self.records.rewrite(self._jobs.take_pending(self._connection, ids), effects, unexpiring):
             self._jobs.insert(self._connection, [job.row for job in page])
             self._jobs.store_bodies(self._connection, [job.message for job in page])
-            released = [job.message for job in page if job.row.due not in (PENDING, STALLED) and job.done is None]
+            released = [job.message for job in page if job.row.state not in (PENDING, STALLED) and job.done is None]
             queues += [message.queue for message in released]
             gated += parking.gated_ids(released)
             deaths += [_death(job) for job in page if job.is_newly_stalled]

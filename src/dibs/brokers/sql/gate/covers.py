@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from dibs.brokers.sql import rows
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.states import DELAYED, PENDING
+from dibs.brokers.tables.states import PENDING
 from dibs.model.covering import with_covered, without_key
 from dibs.model.keys import Keys
 
@@ -29,7 +29,7 @@ COUNT = f"SELECT covered, count(*) FROM {COVERING} AND {_OF_KEYS} GROUP BY cover
 # The expressions hide the columns' types from the converters of the connection of `enqueue_in`.
 TAKING_CALLS = f"""
 SELECT covered || '', id || '' FROM dibs_covers AS cover CROSS JOIN dibs_jobs
-WHERE id = cover.job AND +state = {DELAYED} AND +due = {PENDING} AND {_OF_KEYS} AND takes_calls = 1
+WHERE id = cover.job AND +state = {PENDING} AND {_OF_KEYS} AND takes_calls = 1
 """
 # Served by the index of the ids.
 JOBS = f"SELECT {rows.columns(rows.ClaimedRow)} FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))"

@@ -13,10 +13,10 @@ from typing import NamedTuple, Protocol
 
 from dibs.brokers.sql.gate.lines import BEHIND
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.states import DEAD, PENDING, STALLED
+from dibs.brokers.tables.states import PARKED, RUNNING
 
-#: An older version ends a job without its row here. The plus signs rule out the indexes of the states.
-IS_UNFINISHED = f"id = job AND +state < {DEAD} AND ifnull(+due, 0) NOT IN ({PENDING}, {STALLED})"
+#: Joins a row with its job. The plus sign rules out the indexes of the states.
+IS_UNFINISHED = f"id = job AND +state BETWEEN {PARKED} AND {RUNNING}"
 # Served by the primary keys and the index of the ids.
 FIRSTS = f"""
 SELECT wanted.value, seq, dibs_jobs.id,

@@ -22,6 +22,7 @@ from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import states
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ready import parked_ranges
+from dibs.brokers.tables.schema import LAST_MS
 
 #: The most keys that one transaction resumes.
 _RESUMED_AT_ONCE = 500
@@ -32,7 +33,7 @@ _IS_OURS = """queue IN (
 """
 _COLUMNS = f"""
 {HEADER}, coalesce(task, ''), substr(queue, length(:prefix) + 1),
-CASE WHEN state = {states.RUNNING} THEN 'running' WHEN due <= {states.PARKED} + :now THEN 'ready' ELSE 'delayed' END
+CASE WHEN state = {states.RUNNING} THEN 'running' WHEN due <= :now THEN 'ready' ELSE 'delayed' END
 """
 RUNNING = f"SELECT {_COLUMNS}, id FROM {HOLDERS} AND {_IS_OURS}"  # noqa: S608 -- of constants
 COVERING = f"""
@@ -41,22 +42,21 @@ SELECT DISTINCT keys, task, substr(queue, length(:prefix) + 1), 'running', job F
     FROM {covers.COVERING}
 ) AS holder WHERE {_IS_OURS}
 """  # noqa: S608
-# Served by dibs_delayed. Each of the jobs `apart` is a group of its own.
+# Served by dibs_by_due. Each of the jobs `apart` is a group of its own.
 WAITING = f"""
-SELECT {_COLUMNS}, min(id), count(*),
-       min(CASE WHEN enqueued > due - {states.PARKED} THEN enqueued ELSE due - {states.PARKED} END)
-FROM dibs_jobs WHERE {states.IS_PARKED} AND {_IS_OURS}
+SELECT {_COLUMNS}, min(id), count(*), min(CASE WHEN enqueued > due THEN enqueued ELSE due END)
+FROM dibs_jobs WHERE state = {states.PARKED} AND {_IS_OURS}
 GROUP BY 1, 2, 3, 4, CASE WHEN id IN (SELECT value FROM json_each(:apart)) THEN id END
 """  # noqa: S608
-# Served by dibs_delayed, in its order.
+# Served by dibs_by_due, in its order.
 FRONT = f"""
 SELECT {_COLUMNS}, min(id), count(*) FROM (
     SELECT id, task, queue, state, headers, due FROM dibs_jobs
-    WHERE state = {states.DELAYED} AND queue = :queue AND due BETWEEN :low AND :high ORDER BY due, seq LIMIT 1000
+    WHERE state = {states.PARKED} AND queue = :queue AND due BETWEEN :low AND :high ORDER BY due, seq LIMIT 1000
 ) AS front GROUP BY 1, 2, 3, 4
 """  # noqa: S608
 # Served by the index of the ids.
-ONE = f"SELECT {_COLUMNS}, id FROM dibs_jobs WHERE id = :id AND +{states.IS_PARKED} AND {_IS_OURS}"  # noqa: S608
+ONE = f"SELECT {_COLUMNS}, id FROM dibs_jobs WHERE id = :id AND +state = {states.PARKED} AND {_IS_OURS}"  # noqa: S608
 # Served by the primary key and dibs_waiting_turn. It stops counting early.
 AHEAD = f"""
 SELECT count(*) FROM (
@@ -97,7 +97,7 @@ class SqlGate:
             if not (keys := self._paused(connection, now)):
                 return []
             groups: list[GatedGroup] = []
-            for queue, (low, high) in product(queues, parked_ranges(states.PARKED // 2)):
+            for queue, (low, high) in product(queues, parked_ranges(LAST_MS)):
                 values = {"prefix": self._prefix, "now": now, "queue": self._prefix + queue, "low": low, "high": high}
                 groups += _to_groups(connection.execute(FRONT, values))
             rate_states = rate_table.read(connection, keys)

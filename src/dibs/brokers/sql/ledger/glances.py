@@ -16,7 +16,6 @@ from dibs.brokers.sql.gate import merges
 from dibs.brokers.sql.ledger.watchers import FORGOTTEN
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.states import DUE
 from dibs.ledger.job_info import ENDED, Ending, Status
 from dibs.outcome import RESULT_BYTES
 
@@ -24,7 +23,7 @@ from dibs.outcome import RESULT_BYTES
 GLANCE = f"""
 SELECT id, queue,
        CASE WHEN queue LIKE '%.%' THEN (SELECT 1 FROM dibs_queues WHERE name = queue AND {IS_UNCLAIMED}) END,
-       {DUE}, state, private, task, length(result),
+       due, state, private, task, length(result),
        CASE WHEN :with_ending = 1 AND length(result) <= {RESULT_BYTES} THEN result END, note, reason,
        CASE WHEN :with_ending = 1 THEN coalesce(death_error, error) END
 FROM dibs_jobs WHERE seq = coalesce(

@@ -27,7 +27,7 @@ _OF_WORKER = "SELECT job, asked FROM dibs_stack_requests WHERE worker = ?"
 def request(connection: Connection, job_id: str, *, prefix: str, now: int) -> list[int]:
     """Store a request if the job is running, and return the workers that must be woken."""
     found = connection.execute(cancel_requests.FIND, (json.dumps([job_id]), prefix)).fetchall()
-    workers = [receipt >> CLAIM_BITS for _, state, receipt, _ in found if state == RUNNING]
+    workers = [receipt >> CLAIM_BITS for _, state, receipt in found if state == RUNNING]
     connection.execute(_PRUNE, (now - _KEPT,))
     for worker in workers:
         connection.execute(_REQUEST, (worker, job_id, now))

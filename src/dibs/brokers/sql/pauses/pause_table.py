@@ -1,7 +1,7 @@
 """The table `dibs_pauses`, which lists the paused tasks, and the search for their jobs. Begins no transaction.
 
-A *paused job* is an ordinary delayed job with the receipt 0. So no claim reads it, and a version without pauses runs
-it when its delay ends. Workers extend that delay while the pause lasts, with `JobTable.reschedule`.
+A *paused job* is an ordinary delayed or parked job with the receipt 0. So no claim reads it before its delay ends.
+Workers extend that delay while the pause lasts, with `JobTable.reschedule`.
 
 The times of a `PausedTask` are this machine's, and all others the database's. See `JobTable.skew`.
 """
@@ -30,7 +30,7 @@ _REMOVE = "DELETE FROM dibs_pauses WHERE namespace = ? AND name = ?"
 _ENDED = "FROM dibs_pauses WHERE namespace >= '' AND until <= ?"
 _HAS_ENDED, _PRUNE = f"SELECT 1 {_ENDED}", f"DELETE {_ENDED}"
 
-#: The longest delay of a paused job, in seconds. It waits that long at most after a rollback.
+#: The longest delay of a paused job, in seconds. It waits that long at most after an interrupted resume.
 LONGEST_DELAY = 3600.0
 
 Kind = Literal["ready", "paused"]
@@ -38,13 +38,12 @@ Kind = Literal["ready", "paused"]
 #: The index ranges with the jobs of each kind. Paused jobs must be due by `:until`.
 RANGES: dict[Kind, tuple[str, ...]] = {
     "ready": WAITING["ready"],
-    "paused": (
-        f"state = {DELAYED} AND due BETWEEN :now AND :until AND +receipt = 0",
-        f"state = {DELAYED} AND due BETWEEN {PARKED} + :now AND {PARKED} + :until AND +receipt = 0",
+    "paused": tuple(
+        f"state = {state} AND due BETWEEN :now AND :until AND +receipt = 0" for state in (DELAYED, PARKED)
     ),
 }
 
-# Served by dibs_ready and dibs_delayed. The limit bounds the jobs that are read, of whatever task.
+# Served by dibs_ready and dibs_by_due. The limit bounds the jobs that are read, of whatever task.
 FIND_JOBS = {
     part: f"""
         SELECT task, id FROM (SELECT task, id FROM dibs_jobs WHERE {part} AND queue = :queue LIMIT :most) AS found
@@ -92,7 +91,7 @@ def find_jobs(
     tasks: Collection[str],
     *,
     now: int,
-    until: int = PARKED // 2,
+    until: int = _ALL,
     most: int = _ALL,
 ) -> dict[str, list[str]]:
     """Return by task the ids of the jobs of this kind. Only the first `most` jobs of each index range are read."""

@@ -11,11 +11,11 @@ from dibs.brokers.sql import rows
 from dibs.brokers.sql.gate.table import HEADER, Header
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import BODY_SIZE
-from dibs.brokers.tables.states import DUE, PENDING, RUNNING, STALLED
+from dibs.brokers.tables.states import DELAYED, DUE, PARKED, PENDING, READY, RUNNING
 from dibs.model.message import Message
 
-_WAITS = f"+state < {RUNNING} AND coalesce(due, 0) < {STALLED}"
-_IS_PENDING = f"+state < {RUNNING} AND coalesce(due, 0) = {PENDING}"
+_WAITS = f"+state IN ({PARKED}, {READY}, {DELAYED})"
+_IS_PENDING = f"+state = {PENDING}"
 _OUTLINE = f"""
 seq, queue, task, {_WAITS}, {_IS_PENDING}, coalesce(receipt, 0), {HEADER}, {BODY_SIZE} + coalesce(length(headers), 0)
 """

@@ -29,7 +29,7 @@ _SLICE = 10_000
 #: SQLite's largest and smallest integer, which are beyond every priority and `seq`.
 _MOST, _LEAST = 2**63 - 1, -(2**63)
 
-# The first two are served by dibs_ready, the third by dibs_delayed.
+# The first two are served by dibs_ready, the third by dibs_by_due.
 _NEXT_PRIORITY = (
     f"SELECT max(priority) FROM dibs_jobs WHERE state = {READY} AND queue = :queue AND priority < :priority"
 )
@@ -97,7 +97,7 @@ class SqliteDepths:
 
 
 def count_waiting(connection: sqlite3.Connection, queue: str) -> Iterator[int]:
-    """Yield partial counts of a queue's ready jobs: first those stored as delayed, then the others in slices."""
+    """Yield partial counts of a queue's ready jobs: first those stored as delayed or parked, then the others in slices."""
     yield connection.execute(_COUNT_DUE, {"queue": queue, "now": now_ms()}).fetchone()[0]
     wanted = {"queue": queue, "priority": _MOST, "seq": _LEAST, "limit": _SLICE}
     while (priority := connection.execute(_NEXT_PRIORITY, wanted).fetchone()[0]) is not None:

@@ -5,17 +5,14 @@ It bypasses `Transaction`, so it declines whatever has a consequence other than 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 import msgspec
 
-from dibs.brokers.sql import claimed_rows, rows
+from dibs.brokers.sql import claimed_rows
 from dibs.brokers.sql.job_table import Exchange
 from dibs.brokers.sql.ledger import runs
 from dibs.brokers.sqlite.tables.job_table import HEADS, JOBS, PEEK
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import queue_stats
-from dibs.model.keys import KEYS
 from dibs.model.message import now_ms
 
 _PEEK_ONE = HEADS.format(queues="(SELECT ? AS value)")
@@ -46,11 +43,7 @@ def exchange(connection: Connection, request: Exchange) -> tuple[str, claimed_ro
         _record(connection, request)
     if ready is None or not request.limit:
         return "", claimed_rows.Claim(())
-    claim = JOBS.claim(connection, ready, request.receipt, request.limit)
-    for group in claim.groups:
-        if group.headers and any(group.headers) and _has_keys(group.headers):
-            raise Declined  # an older version has made such a job ready
-    return ready, claim
+    return ready, JOBS.claim(connection, ready, request.receipt, request.limit)
 
 
 def _record(connection: Connection, request: Exchange) -> None:
@@ -63,8 +56,3 @@ def _record(connection: Connection, request: Exchange) -> None:
     if batch.logs:
         runs.store_logs(connection, batch.logs)
     request.uncounted = queue_stats.add(connection, request.sums)
-
-
-def _has_keys(headers: Iterable[str | None]) -> bool:
-    """Tell whether any of these headers has keys. Only an escape can hide the name in the text."""
-    return any(KEYS in rows.read_object(text) for text in headers if text and (KEYS in text or "\\u" in text))

@@ -47,7 +47,7 @@ from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Delivery, now_ms
 _REMOVED = ", ".join(Removed._fields)
 
 
-# Served by dibs_ready, dibs_delayed and the primary key of the queues, with one lookup in each per queue.
+# Served by dibs_ready, dibs_by_due and the primary key of the queues, with one lookup in each per queue.
 HEADS = f"""
 SELECT value, EXISTS (SELECT 1 FROM dibs_jobs WHERE state = {READY} AND queue = value),
        (SELECT min(due) FROM dibs_jobs WHERE state = {DELAYED} AND queue = value),
@@ -55,7 +55,7 @@ SELECT value, EXISTS (SELECT 1 FROM dibs_jobs WHERE state = {READY} AND queue = 
 FROM {{queues}} WHERE NOT EXISTS (SELECT 1 FROM dibs_queues WHERE name = value AND is_paused = 1)
 """
 PEEK = HEADS.format(queues="json_each(?)")
-# Served by dibs_delayed, the earliest first.
+# Served by dibs_by_due, the earliest first.
 _PROMOTE = f"""
 UPDATE dibs_jobs SET state = {READY} WHERE seq IN (
     SELECT seq FROM dibs_jobs WHERE state = {DELAYED} AND queue = ? AND due <= ? ORDER BY due LIMIT ?)
@@ -142,7 +142,7 @@ RETURNING id, queue
 """
 
 # Served by the index of the ids.
-_IS_PENDING = f"id IN (SELECT value FROM json_each(?)) AND +state = {DELAYED} AND +due IN ({STALLED}, {PENDING})"
+_IS_PENDING = f"id IN (SELECT value FROM json_each(?)) AND +state IN ({STALLED}, {PENDING})"
 _PENDING = f"SELECT {rows.columns(rows.JobRow)} FROM dibs_jobs WHERE {_IS_PENDING} ORDER BY +seq"
 _DELETE_PENDING = f"DELETE FROM dibs_jobs WHERE {_IS_PENDING}"
 _HOLD_NEW = f"""
@@ -150,7 +150,7 @@ UPDATE dibs_jobs SET state = {RUNNING}, receipt = 0 WHERE id IN (SELECT value FR
 """
 
 # Served by the index of the ids, as there are few requests. The plus sign rules out the indexes of the states.
-_IS_CANCELLABLE = f"id IN (SELECT job FROM dibs_cancels) AND +state IN ({READY}, {DELAYED})"
+_IS_CANCELLABLE = f"id IN (SELECT job FROM dibs_cancels) AND +state < {RUNNING}"
 _CANCELLABLE = f"SELECT {_REMOVED} FROM dibs_jobs WHERE {_IS_CANCELLABLE}"
 _CANCEL_KEPT = f"""
 UPDATE dibs_jobs SET state = {CANCELLED}, started = NULL, ended = ?1, worker = NULL, reason = NULL,

@@ -10,7 +10,7 @@ from collections.abc import Collection
 
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import IN_SCOPE, scope
-from dibs.brokers.tables.states import CANCELLED, PARKED, PENDING, STALLED
+from dibs.brokers.tables.states import CANCELLED
 from dibs.ledger.forecast import RecentArrivals
 from dibs.model.headers import FLOW
 
@@ -31,9 +31,8 @@ COUNTS = f"""
 SELECT queue, CASE WHEN due > enqueued AND due - enqueued <= :reach THEN due ELSE enqueued END / 1000 * 1000,
        cancelled / 1000 * 1000, count(*)
 FROM (SELECT queue, enqueued, CASE WHEN state = {CANCELLED} THEN ended END AS cancelled,
-             CASE WHEN due IS NULL OR due = {PENDING} OR attempt > 1 OR headers LIKE '%"{FLOW}"%' THEN 0
-                  ELSE due % {PARKED} END AS due {NEWEST}
-      WHERE coalesce(due, 0) <> {STALLED} AND coalesce(reason, '') <> 'dependency' AND {IN_SCOPE}) AS timed
+             CASE WHEN due IS NULL OR attempt > 1 OR headers LIKE '%"{FLOW}"%' THEN 0 ELSE due END AS due {NEWEST}
+      WHERE coalesce(reason, '') <> 'dependency' AND {IN_SCOPE}) AS timed
 WHERE due <= coalesce(cancelled, :soon) AND (enqueued >= :since OR due >= :since OR cancelled >= :since)
 GROUP BY 1, 2, 3
 """

@@ -9,7 +9,7 @@ from typing import Any
 
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import FITS, HEADERS, to_status
-from dibs.brokers.tables.states import DUE, RUNNING
+from dibs.brokers.tables.states import RUNNING
 from dibs.brokers.tables.tags import read_headers
 from dibs.ledger.job_info import Calls
 from dibs.ledger.timing import Timing
@@ -38,8 +38,8 @@ AND CASE WHEN {FITS} THEN 1 END = 1 ORDER BY seq DESC
 BODIES = "SELECT id, body, headers FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND private = 0"
 
 # Served by the index of the ids.
-TIMED_JOBS = f"""
-SELECT id, state, {DUE}, enqueued, started, ended FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))
+TIMED_JOBS = """
+SELECT id, state, due, enqueued, started, ended FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?))
 """
 # Served by dibs_runs_of.
 _EARLIER_RUNS = """

@@ -15,7 +15,7 @@ from typing import Any
 from dibs.brokers.tables import queries, tags
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import FITS, HEADERS, IN_SCOPE, LETTER_GROUP
-from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, DUE, PARKED, PENDING, READY, RUNNING, STALLED
+from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PARKED, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import STATUSES, JobCounts, JobSelection, Status
 from dibs.model.error_groups import kind_of
 
@@ -33,22 +33,18 @@ _FINISHED: frozenset[Status] = frozenset({"done", "cancelled"})
 
 #: With this condition, a range of `due` is one lookup for each queue.
 EACH_QUEUE = "queue IN (SELECT name FROM dibs_queues WHERE name BETWEEN :low AND :high)"
-_DELAYED = f"state = {DELAYED} AND {EACH_QUEUE} AND due"
+_IN_QUEUES = "queue BETWEEN :low AND :high"
 #: The jobs of each status, as ranges of their state's own index.
 _RANGES: dict[Status, tuple[str, ...]] = {
-    "pending": (f"{_DELAYED} = {PENDING}",),
-    "delayed": (
-        f"{_DELAYED} BETWEEN :now + 1 AND {PARKED - 1}",
-        f"{_DELAYED} BETWEEN {PARKED + 1} + :now AND {STALLED - 1}",
-    ),
+    "pending": (f"state = {PENDING} AND {_IN_QUEUES}",),
+    "delayed": tuple(f"state = {state} AND {EACH_QUEUE} AND due > :now" for state in (DELAYED, PARKED)),
     "ready": (
-        f"state = {READY} AND queue BETWEEN :low AND :high",
-        f"{_DELAYED} <= :now",
-        f"{_DELAYED} BETWEEN {PARKED} AND {PARKED} + :now",
+        f"state = {READY} AND {_IN_QUEUES}",
+        *(f"state = {state} AND {EACH_QUEUE} AND due <= :now" for state in (DELAYED, PARKED)),
     ),
     "running": (f"state = {RUNNING}",),
     "done": (f"state = {DONE} AND state >= {DONE}",),
-    "dead": (f"state = {DEAD} AND queue BETWEEN :low AND :high", f"{_DELAYED} = {STALLED}"),
+    "dead": tuple(f"state = {state} AND {_IN_QUEUES}" for state in (DEAD, STALLED)),
     "cancelled": (f"state = {CANCELLED} AND state >= {DONE}",),
 }
 _COUNT = """
@@ -69,7 +65,7 @@ CANDIDATES: Statements = {status: [_CANDIDATE.format(part) for part in parts] fo
 BY_IDS = "FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(:ids))"
 # Served by the index of the ids. CASE rules out the indexes of the queues.
 CHECKED = f"""
-SELECT state, {DUE}, CASE WHEN :has_tags = 1 THEN {HEADERS} END, task, reason,
+SELECT state, due, CASE WHEN :has_tags = 1 THEN {HEADERS} END, task, reason,
        CASE WHEN private = 0 AND CAST(:error AS TEXT) IS NOT NULL THEN coalesce(death_error, error) END
 {BY_IDS} AND CASE WHEN {FITS} THEN 1 END = 1
 """
@@ -155,7 +151,7 @@ class _Checks:
         rows = self._connection.execute(CHECKED, self._wanted | {"ids": json.dumps(ids)}).fetchall()
         for state, due, headers, task, reason, error in rows:
             why = (reason or "") if state == DEAD else None  # as `JobInfo.error_group`
-            is_in_group = group is None or (due != STALLED and kind_of(task, why, error).id == group)
+            is_in_group = group is None or (state != STALLED and kind_of(task, why, error).id == group)
             if (
                 is_in_group
                 and task not in self._selection.private_tasks

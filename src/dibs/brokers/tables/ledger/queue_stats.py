@@ -44,7 +44,7 @@ INSERT INTO dibs_minutes (minute, queue, done, retried, dead, cancelled, runs, r
 VALUES (:minute, :queue, 0, 0, 0, 0, 0, 0, 0, 0, 0, :depth)
 ON CONFLICT (minute, queue) DO UPDATE SET depth = excluded.depth
 """
-# Served by dibs_ready, dibs_delayed and the primary key, with one lookup for each queue that has waiting jobs.
+# Served by dibs_ready, dibs_by_due and the primary key, with one lookup for each queue that has waiting jobs.
 UNCOUNTED = f"""
 SELECT name FROM ({occupied.WITH_WAITING}) AS waiting
 WHERE (SELECT depth FROM dibs_minutes WHERE minute = :minute AND queue = name AND depth IS NOT NULL LIMIT 1) IS NULL

@@ -16,7 +16,7 @@ from dibs.brokers.tables import queries, tags
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import FITS, to_status
 from dibs.brokers.tables.schema import read_time
-from dibs.brokers.tables.states import DELAYED, DUE, READY, RUNNING
+from dibs.brokers.tables.states import DUE, QUEUED, RUNNING
 from dibs.ledger.job_info import UNFINISHED, JobSelection, SelectedJob
 from dibs.model.error_groups import kind_of
 from dibs.model.headers import FLOW
@@ -31,12 +31,13 @@ SELECT seq, id, task, queue, state, enqueued, attempt, {DUE}, started, private,
        CASE WHEN private = 0 AND CAST(:error AS TEXT) IS NOT NULL THEN error END
 FROM dibs_jobs WHERE {{}} AND CASE WHEN private >= :is_only_private AND {FITS} THEN 1 END = 1
 """
+_BITS = {state: 1 << place for place, state in enumerate((*QUEUED, RUNNING))}
 # Each part is served by its state's own index alone.
-PLACES = f"""
-SELECT seq FROM dibs_jobs WHERE :reads_ready = 1 AND state = {READY} AND queue BETWEEN :low AND :high UNION ALL
-SELECT seq FROM dibs_jobs WHERE :reads_delayed = 1 AND state = {DELAYED} AND queue BETWEEN :low AND :high UNION ALL
-SELECT seq FROM dibs_jobs WHERE :reads_running = 1 AND state = {RUNNING}
-"""
+_OF_STATE = "SELECT seq FROM dibs_jobs WHERE (:states & {}) <> 0 AND state = {}"
+PLACES = " UNION ALL ".join(
+    [f"{_OF_STATE.format(_BITS[state], state)} AND queue BETWEEN :low AND :high" for state in QUEUED]
+    + [_OF_STATE.format(_BITS[RUNNING], RUNNING)]
+)
 # Served by the primary key, and by the index of the ids. CASE rules out the indexes of the queues.
 IN_STATES = _JOBS.format(f"seq IN ({PLACES})")
 NAMED = _JOBS.format("id IN (SELECT value FROM json_each(:ids))")
@@ -47,14 +48,12 @@ def read(
 ) -> list[SelectedJob]:
     """See `Ledger.unfinished`, and `queries.scope` for the arguments."""
     statuses = UNFINISHED if selection.statuses is None else UNFINISHED & selection.statuses
-    if selection.reason == "dependency":  # a stalled job is stored as delayed
+    if selection.reason == "dependency":  # stalled jobs
         statuses = frozenset({"dead"})
     hidden = hidden if selection.queue is None else ()
     wanted = queries.parameters(replace(selection, statuses=statuses), prefix, hidden, now, None) | {
         "has_tags": int(bool(selection.tags)),
-        "reads_ready": int("ready" in statuses),
-        "reads_delayed": int(bool(statuses - {"running"})),  # a ready job may be stored as delayed
-        "reads_running": int("running" in statuses),
+        "states": sum(_BITS.get(state, 0) for state in queries.states_of(statuses)),
         "is_only_private": 0,
     }
     refuses = selection.refuses_private and any(tag.name != FLOW for tag in selection.tags)

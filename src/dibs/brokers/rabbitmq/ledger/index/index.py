@@ -49,7 +49,7 @@ from dibs.brokers.rabbitmq.ledger.index import index_file, journals, merges, row
 from dibs.brokers.rabbitmq.ledger.index.rows import COLUMNS
 from dibs.brokers.tables import pruning, schema, tags
 from dibs.brokers.tables.ledger import audit, releases
-from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, READY
+from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, QUEUED, READY
 from dibs.model.headers import read_tags
 from dibs.model.message import now_ms
 
@@ -107,9 +107,9 @@ SELECT :job, :attempt, :started, :ended, :worker, :outcome, :error
 WHERE NOT EXISTS (SELECT 1 FROM dibs_runs WHERE job = :job AND attempt = :attempt AND started = :started
                   AND worker = :worker AND outcome <> 'lost')
 """
-# Served by dibs_ready, dibs_delayed and dibs_dead.
+# Served by dibs_ready, dibs_by_due and dibs_dead.
 _IN_STATE = "SELECT id FROM dibs_jobs WHERE state = {} AND queue = ?"
-_OF_QUEUE = {"purged": (_IN_STATE.format(READY), _IN_STATE.format(DELAYED)), "dropped": (_IN_STATE.format(DEAD),)}
+_OF_QUEUE = {"purged": tuple(map(_IN_STATE.format, QUEUED)), "dropped": (_IN_STATE.format(DEAD),)}
 # Served by dibs_over.
 _OVER = f"""
 SELECT id FROM dibs_jobs WHERE state IN ({DONE}, {CANCELLED}) AND state >= {DONE} AND ended + keep <= ? LIMIT ?

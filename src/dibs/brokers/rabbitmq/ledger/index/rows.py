@@ -10,7 +10,7 @@ import msgspec
 from dibs.brokers.rabbitmq.ledger.entries import Awaiting, Merged, Settled
 from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
 from dibs.brokers.rabbitmq.ledger.history.runs import Beginning, RunSpan
-from dibs.brokers.tables.states import CANCELLED, DELAYED, DONE, PARKED, PENDING, READY
+from dibs.brokers.tables.states import CANCELLED, DELAYED, DONE, PARKED, PENDING, QUEUED, READY
 
 #: The columns of `dibs_jobs` that an index fills besides the id. `ExtraFields.columns` stores them in this order.
 COLUMNS = (
@@ -55,26 +55,22 @@ def from_columns(job_id: str, values: Sequence[Any], seq: int | None) -> JobHist
         call.task, call.content_type, call.headers, outcomes.error, outcomes.reason,
         outcomes.death_error, outcomes.note, outcomes.result, call.body,
     ) = values  # fmt: skip
-    if state == DELAYED:
-        state = READY
-        if due == PENDING:
-            due = None  # the release brings it
-        elif due is not None and due >= PARKED:
-            due = due - PARKED or None
+    if state in QUEUED:
+        state, due = READY, due or None
     outcomes.state, outcomes.due = state, due
     job.indexed_headers = None if seq is None else call.headers
     return job
 
 
 def to_columns(job: JobHistory, now: int) -> tuple[str | int | bytes | None, ...]:
-    """Return the values of `COLUMNS`. Pending and gated jobs are marked as in the SQL brokers."""
+    """Return the values of `COLUMNS`. Pending and gated jobs have the states of the SQL brokers."""
     call, outcomes = job.call, job.outcomes
     state, due = outcomes.state, outcomes.due
     if state == READY:
         if job.is_pending:
-            state, due = DELAYED, PENDING
+            state, due = PENDING, None  # the release brings its time
         elif call.is_gated:
-            state, due = DELAYED, PARKED + (due or 0)
+            state, due = PARKED, due or 0
         elif due is not None and due > now:
             state = DELAYED
     return (
