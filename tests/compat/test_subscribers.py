@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Dibs
+from dibs import Dibs, Limit
 from dibs.cli.main import main
 from tests.compat import tables
 from tests.compat.versions import Version
@@ -12,11 +12,19 @@ from tests.support.postgres_node import PostgresNode
 from tests.support.waiting import until
 from tests.support.worlds_postgres import PostgresWorld
 
-STORE = "import dibs; app = dibs.Dibs(); app.task(name='work')(lambda: 7).enqueue(); app.control.pause('default')"
+STORE = """
+import dibs
+app = dibs.Dibs()
+work = app.task(name="work", limit=dibs.Limit("api", rate=100))(lambda: 7)
+if __name__ == "__main__":
+    work.enqueue()
+    app.broker.gate.override_rate("api", 50)
+    app.control.pause("default")
+"""
 UNSYNCHRONIZED = "SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r'"
 
 
-@pytest.mark.parametrize("release", ["0.3.0", "0.6.0"])
+@pytest.mark.parametrize("release", ["0.3.0", "0.6.0", "0.7.0"])
 def test_a_subscriber_stops_at_the_migration_and_goes_on_after_the_sql(release, tmp_path, capsys):
     settings = {"wal_level": "logical", "wal_retrieve_retry_interval": 100, "max_replication_slots": 20}
     with PostgresNode(**settings) as first, PostgresNode(**settings) as second:
@@ -27,7 +35,9 @@ def test_a_subscriber_stops_at_the_migration_and_goes_on_after_the_sql(release, 
         source.sql("DELETE FROM dibs.dibs_meta; CREATE PUBLICATION everything FOR ALL TABLES")
         copy.sql(f"CREATE SUBSCRIPTION copy CONNECTION '{source.url_for(user='postgres')}' PUBLICATION everything")
         until(lambda: not copy.sql(UNSYNCHRONIZED))
-        old.python("-c", STORE)
+        (tmp_path / "shop.py").write_text(STORE)
+        old.dibs("worker", "shop:app", "-p", "1", "--burst")
+        old.python("shop.py")
 
         assert main(["migrate", "--url", source.url_for(user="postgres")]) == 0
         until(lambda: any("logical replication target relation" in line for line in second.errors()))
@@ -36,7 +46,7 @@ def test_a_subscriber_stops_at_the_migration_and_goes_on_after_the_sql(release, 
         copy.sql(capsys.readouterr().out)
         copy.sql("ALTER SUBSCRIPTION copy REFRESH PUBLICATION")
         with closing(Dibs(source.url)) as app:
-            app.task(name="work")(lambda: 8).enqueue()
+            app.task(name="work", limit=Limit("api", rate=100))(lambda: 8).enqueue()
             app.control.resume("default")
             assert len(app.drain()) == 2
 

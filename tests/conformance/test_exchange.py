@@ -99,16 +99,6 @@ def test_an_exchange_without_room_only_records(scene):
     assert (scene.status(), scene.broker.ledger.job(waiting.id).status) == ("done", "ready")
 
 
-@on("sqlite")
-@pytest.mark.parametrize("name", [KEYS, KEYS.replace("-", "\\u002d")])
-def test_an_exchange_declines_a_ready_job_with_keys(scene, name):
-    scene.broker.send([job("a")])
-    headers = f'{{"{name}": {{"unique": "{"0" * 32}"}}}}'
-    scene.consumer._connection.execute("UPDATE dibs_jobs SET headers = ? WHERE state = 0", (headers,))
-
-    assert scene.consumer.exchange(scene.done, 1) is None
-
-
 OBSTACLES = {
     "two queues": lambda scene: scene.broker.send([job("b")]),
     "unique job": lambda scene: scene.broker.send([job("a", headers={KEYS: {"unique": "0" * 32}})]),

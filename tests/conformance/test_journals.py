@@ -7,7 +7,6 @@ import pytest
 from msgspec.structs import replace
 
 from dibs import Cancelled, Dead, Dibs, Done, Released, RetryIn, UnknownJob
-from dibs.brokers.tables import journal
 from dibs.errors import ReceiptLost
 from dibs.ledger.job_info import Note
 from dibs.model.checkpoints import Saved, with_checkpoint
@@ -162,25 +161,6 @@ def test_a_journal_is_deleted_with_its_job_and_a_new_job_with_the_id_has_none(ap
     assert count_entries(app) == 0
     start(app, consumer, enqueued=now_ms() + 1000).settle(done())
     assert read(app.job("j")) == []
-
-
-@pytest.mark.parametrize("world", ["memory", "sqlite", "postgres"], indirect=True)
-def test_the_entries_that_an_older_version_has_left_reach_no_reader(app):
-    app.queue("a")
-    with closing(app.broker.consume(["a"], limit=1)) as consumer:
-        start(app, consumer, id="other").write("kept").settle(done())
-        entries = app.broker.ledger.journal("other")
-    with app.broker._engine.session() as session, session.write():
-        journal.add(session.connection, "j", entries)
-    app.broker.send([job("a", id="j")])
-    reader = Follower(app.job("j"))
-    reader.poll()
-
-    with closing(app.broker.consume(["a"], limit=1)) as consumer:
-        next_run(consumer).write("new").settle(done())
-
-    assert (reader.finish(), reader.chunks) == (["new"], [(0, ["new"])])
-    assert read(app.job("other")) == ["kept"]
 
 
 @pytest.mark.parametrize("world", ["sqlite", "postgres"], indirect=True)

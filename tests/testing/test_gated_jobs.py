@@ -2,10 +2,7 @@
 
 from datetime import UTC, datetime
 
-import pytest
-
 from dibs import Limit
-from dibs.errors import UsageError
 
 
 def test_blocked_jobs_start_no_worker_and_hide_no_later_job(sandbox, app):
@@ -23,9 +20,10 @@ def test_blocked_jobs_start_no_worker_and_hide_no_later_job(sandbox, app):
     assert events == ["start", 9]
 
 
-def test_a_clock_beyond_their_range_is_refused(sandbox, app):
+def test_they_run_at_any_date(sandbox, app):
     sandbox.now = datetime(3500, 1, 1, tzinfo=UTC)
-    app.task(name="unique", unique=True)(lambda: None).enqueue()
+    job = app.task(name="unique", unique=True)(lambda: 7).using(delay=10).enqueue()
 
-    with pytest.raises(UsageError, match="year 2999"):
-        sandbox.drain()
+    sandbox.advance(10)
+
+    assert job.result(0) == 7

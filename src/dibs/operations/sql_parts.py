@@ -1,6 +1,6 @@
 """Tells the SQL function `dibs_enqueue` from which values a task makes its keys, costs and tags.
 
-It evaluates annotations, so only a worker imports it. `brokers/postgres/schema/sql_calls.sql` reads the result.
+It evaluates annotations, so only a worker imports it. `brokers/postgres/functions/sql_calls.sql` reads the result.
 """
 # ruff: noqa: SLF001 -- a name without an underscore on a task or its options would be public
 

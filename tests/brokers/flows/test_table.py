@@ -201,7 +201,7 @@ def test_a_flow_is_forgotten_in_pages_when_no_job_is_unfinished_or_stalled(conne
 
     assert [table.forget(["f"], 2), table.forget(table.finished(7, 5), 2)] == [2, 1]
 
-    for name in ("dibs_flows", "dibs_steps", "dibs_inputs"):
+    for name in ("dibs_flows", "dibs_members", "dibs_inputs"):
         assert connection.execute(f"SELECT * FROM {name}").fetchall() == []
 
 
@@ -234,7 +234,7 @@ def test_only_the_summaries_read_a_whole_table(connection):
             plan = connection.execute(f"EXPLAIN QUERY PLAN {text}", values)
             derived = {"json_each", "above", "below", *["edge"] * (") AS edge" in text)}
             derived |= {"held", "listed", "found"} if statements.HELD_UP in text else set()
-            scans = [row[3] for row in plan if row[3].startswith("SCAN") and "dibs_steps_held_up" not in row[3]]
+            scans = [row[3] for row in plan if row[3].startswith("SCAN") and "dibs_members_held_up" not in row[3]]
             if any(scan.split()[1] not in derived for scan in scans):
                 scanning.add(name)
 

@@ -17,7 +17,7 @@ from tests.support.waiting import TIMEOUT, until
 HOUR = 3600
 
 _JOIN = """
-INSERT INTO dibs_workers (slot, pid, started, host, boot, lock, queues) VALUES (0, 1, 0, 'h', '', '', '[]')
+INSERT INTO dibs_workers (slot, pid, started, host, boot, liveness, queues) VALUES (0, 1, 0, 'h', '', '', '[]')
 RETURNING id
 """
 _WORK = """

@@ -23,7 +23,7 @@ def test_a_statement_cannot_have_two_replacements():
     [
         ("ledger", arrivals, "LAST_UNREAD", "SELECT 1"),
         ("ledger", error_counts, "EVICT", "DELETE FROM dibs_errors WHERE rowid IN (SELECT 1) RETURNING id"),
-        ("reads", letter_groups, "COUNTS", "SELECT 1 FROM dibs_jobs NATURAL JOIN dibs_letters"),
+        ("reads", letter_groups, "EXAMPLES", "SELECT 1"),
     ],
 )
 def test_a_missing_part_or_name_fails_at_import(monkeypatch, subject, module, name, changed):

@@ -203,6 +203,7 @@ def test_the_applications_objects_and_settings_stay(older):
 
 def test_journals_without_a_job_are_deleted_and_subscribers_are_warned(older, caplog):
     older.sql("INSERT INTO dibs.dibs_journal VALUES (0, 'old', ''), (0, 'gone', '')")
+    older.sql("""UPDATE dibs.dibs_calls SET headers = '{"dibs-journal":0}'""")
     older.sql("CREATE PUBLICATION everything FOR ALL TABLES")
 
     migrate(older)

@@ -52,9 +52,8 @@ def test_beyond_the_limit_a_group_replaces_a_quiet_one_or_is_counted_without_a_n
 @pytest.mark.parametrize(
     ("broker", "grouped", "ungrouping"),
     [
-        # An older version has replayed them, and recorded their next deaths.
-        ("memory", "dibs_letters", "UPDATE dibs_letters SET died = 1, error_group = 'stale'"),
         # A move has stored them.
+        ("memory", "dibs_jobs WHERE error_group IS NOT NULL", "UPDATE dibs_jobs SET error_group = NULL"),
         ("postgres", "dibs_states WHERE error_group IS NOT NULL", "UPDATE dibs_states SET error_group = NULL"),
     ],
     indirect=["broker"],

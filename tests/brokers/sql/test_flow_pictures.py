@@ -14,7 +14,7 @@ from tests.conftest import make_world
 from tests.support.flow_tables import count_rows, prune, with_letter, writing
 from tests.support.waiting import until
 
-STEPS, PICTURES = ("dibs_flows", "dibs_steps", "dibs_inputs"), ("dibs_pictures", "dibs_picture_steps")
+STEPS, PICTURES = ("dibs_flows", "dibs_members", "dibs_inputs"), ("dibs_pictures", "dibs_picture_members")
 DAY = 86_400_000
 
 
@@ -47,7 +47,7 @@ def test_the_picture_is_the_same_after_each_batch_of_steps(mill):
     first, job = nested(mill)
     before = mill.app.control.flow(job.id), mill.app.control.flows()
 
-    while count_rows(mill, "dibs_steps") != [0]:
+    while count_rows(mill, "dibs_members") != [0]:
         with writing(mill) as session:
             changing = Transaction(session.connection, session.jobs)
             changing.prune_flows(session.jobs.now() + 60_000, 2)
@@ -99,7 +99,7 @@ def test_the_picture_follows_a_replayed_letter(mill):
     assert len(mill.ran("finish")) == 1
 
 
-def test_a_letter_that_an_older_version_has_dropped_is_noticed_within_a_day(mill, monkeypatch):
+def test_a_letter_that_has_gone_unreported_is_noticed_within_a_day(mill, monkeypatch):
     letter, _ = with_letter(mill)
     prune(mill)
     monkeypatch.setattr("dibs.brokers.sql.flows.pictures.follow", lambda *_: None)
@@ -116,7 +116,7 @@ def test_a_picture_holds_no_id_and_shows_no_later_job(mill):
     kept = mill.total.enqueue([mill.number.using(id="c").prepare(1).output])
     assert mill.app.broker.purge("default", state="ready") == 1
     with writing(mill) as session:
-        session.connection.execute("UPDATE dibs_steps SET changed = changed - 700000")
+        session.connection.execute("UPDATE dibs_members SET changed = changed - 700000")
     prune(mill)
     with writing(mill) as session:
         session.connection.execute("UPDATE dibs_pictures SET taken = taken - 1")

@@ -15,7 +15,7 @@ from tests.conftest import make_world
 from tests.support.flow_tables import count_rows
 from tests.support.waiting import until
 
-TABLES = ("dibs_flows", "dibs_steps", "dibs_inputs")
+TABLES = ("dibs_flows", "dibs_members", "dibs_inputs")
 
 
 @pytest.fixture(params=["sqlite", "postgres"])

@@ -29,8 +29,7 @@ def test_writing_reading_and_deleting_skip_the_other_entries(world, monkeypatch,
             pages = broker.ledger.journal_pages([(each, length * len(ENTRY)) for each in ids])
             assert [page.entries for page in pages.values()] == [[(length * len(ENTRY), ENTRY)]] * jobs
             session.jobs.forget(session.connection, ["pruned"])
-            for delete in (journal.delete, journal.delete_void):
-                delete(session.connection, ["another"])
+            journal.delete(session.connection, ["another"])
 
         fill(length)
         return work_of(broker, act, monkeypatch)

@@ -54,6 +54,8 @@ def test_only_the_job_table_and_the_gate_have_statements_that_change_jobs():
         "dibs.brokers.sqlite.tables.gate_table",
         "dibs.brokers.sqlite.fast_path",  # the job table's insert, which a producer loads alone
         "dibs.brokers.tables.pruning",  # deletes jobs that have already ended
+        "dibs.brokers.tables.ledger.letter_groups",  # labels dead letters
+        "dibs.brokers.sqlite.storage.migration",
     }
 
 

@@ -69,7 +69,7 @@ def test_a_dead_worker_with_an_id_beyond_the_last_is_removed(world):
     broker = world.open()
     broker.consume(["a"], limit=1).close()
     set_starts(world, LAST)
-    columns = "slot, pid, started, host, boot, lock, queues"
+    columns = "slot, pid, started, host, boot, liveness, queues"
     sql(world, f"INSERT INTO dibs_workers ({columns}) VALUES (0, 1, 0, 'host', 'an earlier boot', '', '[]')")
     judge = broker.consume(["a"], limit=1)
     if world.name == "postgres":

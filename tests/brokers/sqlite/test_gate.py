@@ -152,20 +152,6 @@ def test_stale_rows_take_no_call_and_start_no_other_job(shop, sql):
     assert sql("SELECT * FROM dibs_waiting") == []
 
 
-def test_a_woken_worker_parks_a_job_that_an_older_version_made_ready(shop, sql):
-    running = shop.limited.enqueue(7)
-    shop.start(running)
-    assert shop.consumer.receive(1) == []
-    stray = shop.limited.enqueue(7)
-    sql("UPDATE dibs_jobs SET state = 0, due = NULL WHERE id = ?", (stray.id,))
-    sql("DELETE FROM dibs_waiting")
-
-    shop.start(shop.plain.enqueue(1))
-
-    shop.end(running)
-    assert shop.start(stray)
-
-
 def test_the_gate_and_not_the_ledger_reports_the_age_of_parked_jobs(shop):
     shop.limited.using(delay=3600, queue="other").enqueue(7)
     job = shop.limited.enqueue(7)

@@ -261,7 +261,7 @@ def test_a_worker_makes_its_lock_file_anew(world: SqliteWorld, caplog: pytest.Lo
         consumer.receive(0)
 
     assert caplog.text.count("it created a new one") == 1
-    (row,) = consumer._connection.execute("SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers")
+    (row,) = consumer._connection.execute("SELECT id, host, pid, boot, liveness, queues, slot FROM dibs_workers")
     with examine(broker._engine._open().store.directory, Worker(*row)) as liveness:
         assert liveness is Liveness.ALIVE
 

@@ -82,7 +82,7 @@ def test_a_read_migrates_the_file_and_keeps_a_copy_for_its_owner_alone(older, ca
     "lacks",
     [
         [],
-        ["DROP TABLE dibs_waiting", "DROP TABLE dibs_limits", "ALTER TABLE dibs_workers DROP COLUMN schedules"],
+        ["DROP TABLE dibs_waiting", "DROP TABLE dibs_limits", "DROP TABLE dibs_terms", "DROP TABLE dibs_steps"],
         ["DROP INDEX dibs_waiting_turn", "DROP INDEX dibs_waiting_fair", "ALTER TABLE dibs_waiting DROP COLUMN turn"],
     ],
 )
@@ -275,7 +275,8 @@ def test_rows_of_jobs_that_an_older_release_has_deleted_are_deleted(app):
     work = app.task(name="work", unique=True, tags="number")(lambda number: None)
     app.enqueue_many(work.using(id=name).prepare(number) for name, number in zip("abcd", (1, 2, 1, 2), strict=True))
     journals = "INSERT INTO dibs_journal VALUES ('a', 0, x'00'), ('b', 0, x'00')"
-    upgrade(app, journals, "DELETE FROM dibs_jobs WHERE id = 'a'")
+    header = """UPDATE dibs_jobs SET headers = json_set(headers, '$."dibs-journal"', 0)"""
+    upgrade(app, journals, header, "DELETE FROM dibs_jobs WHERE id = 'a'")
 
     app.control.queues()
 

@@ -1,25 +1,28 @@
-"""The names in `states.py` agree with the numbers in the released `.sql` files."""
+"""The tour at the beginning of each schema agrees with the schema, and with the names in `states.py`."""
 
 import re
 from importlib import resources
 
+import pytest
+
 from dibs.brokers.tables import states
 
-BROKERS = resources.files("dibs.brokers")
+
+@pytest.fixture(params=["tables", "postgres"])
+def schema(request):
+    return (resources.files("dibs.brokers") / request.param / "schema.sql").read_text()
 
 
-def test_the_states_have_the_numbers_that_the_schema_lists():
-    listed = re.search(r"state +INTEGER NOT NULL, +-- (.*)", (BROKERS / "tables/schema.sql").read_text())[1]
+def test_the_drawing_has_the_numbers_of_the_states(schema):
+    tour = schema.partition("THE TABLES")[0]
 
-    numbers = {name.upper(): int(number) for number, name in map(str.split, listed.split(","))}
+    drawn = {name.upper(): int(number) for number, name in re.findall(r"(-?\d) ([a-z]+)", tour)}
 
-    assert len(numbers) == 6
-    assert numbers == {name: getattr(states, name) for name in numbers}
+    named = {name: number for name, number in vars(states).items() if isinstance(number, int)}
+    assert drawn | {"CANCELLED": int(re.search(r"cancelled +State (\d)", tour)[1])} == named
 
 
-def test_the_functions_of_postgresql_use_the_same_marks():
-    texts = [file.read_text() for file in (BROKERS / "postgres/schema").iterdir()]
+def test_the_tour_lists_the_tables_in_their_order(schema):
+    listed = ", ".join(re.findall(r"(?m)^-- +\d+\. [^:\n]+: (.*)", schema)).split(", ")
 
-    numbers = {int(number) for text in texts for number in re.findall(r"\b\d{14}\b", text)}
-
-    assert numbers == {states.PARKED - 1, states.PARKED, states.STALLED, states.PENDING}
+    assert listed == re.findall(r"(?m)^CREATE (?:UNLOGGED )?(?:TABLE|VIEW) dibs_(\w+)", schema)

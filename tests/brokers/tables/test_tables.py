@@ -49,8 +49,8 @@ def fill(connection: sqlite3.Connection, count: int) -> None:
             for number in range(count)
         ],
     )
-    connection.execute("UPDATE dibs_jobs SET due = ? WHERE id IN ('7', '31')", (states.PENDING,))
-    connection.execute("UPDATE dibs_jobs SET due = ? WHERE id IN ('19', '43')", (states.STALLED,))
+    connection.execute("UPDATE dibs_jobs SET due = NULL, state = ? WHERE id IN ('7', '31')", (states.PENDING,))
+    connection.execute("UPDATE dibs_jobs SET due = NULL, state = ? WHERE id IN ('19', '43')", (states.STALLED,))
 
 
 def follow(connection: sqlite3.Connection, selection: JobSelection, **options: Any) -> tuple[list[str], list[Page]]:

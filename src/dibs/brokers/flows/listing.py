@@ -17,10 +17,10 @@ from dibs.ledger.flow_info import FLOW_STATUSES, JOB_STATES, FlowInfo, FlowStatu
 from dibs.ledger.job_info import JobInfo
 from dibs.model.flows import FIRST_VERSION
 
-# Served by dibs_steps_held_up, or else by dibs_steps_of.
+# Served by dibs_members_held_up, or else by dibs_members_of.
 _STATUS = f"""
 CASE WHEN stalled > 0 THEN 'stalled' WHEN unfinished = 0 THEN 'finished' ELSE coalesce(
-    (SELECT 'stalled' FROM dibs_steps AS step WHERE step.flow = known.flow AND {IS_HELD_UP} LIMIT 1),
+    (SELECT 'stalled' FROM dibs_members AS step WHERE step.flow = known.flow AND {IS_HELD_UP} LIMIT 1),
     'unfinished') END
 """
 _FLOWS = f"""
@@ -41,23 +41,23 @@ _LISTS = {
 }
 # Served by the primary key.
 _ONE = f"{_FLOWS} AND flow = :flow AND ({OPEN} OR changed > :since)"
-# Served by dibs_steps_of.
-_COUNTS = f"SELECT flow, state, count(*) FROM dibs_steps WHERE flow {IDS} GROUP BY flow, state"
-# Served by dibs_steps_of and dibs_inputs_of.
+# Served by dibs_members_of.
+_COUNTS = f"SELECT flow, state, count(*) FROM dibs_members WHERE flow {IDS} GROUP BY flow, state"
+# Served by dibs_members_of and dibs_inputs_of.
 _LETTERS = f"""
 SELECT {IS_NEEDED} AS is_needed, job, task, queue, detail, changed
-FROM dibs_steps AS step WHERE flow = ? AND state = 'dead' ORDER BY is_needed DESC, changed, job LIMIT ?
+FROM dibs_members AS step WHERE flow = ? AND state = 'dead' ORDER BY is_needed DESC, changed, job LIMIT ?
 """
 _INPUTS = "SELECT group_concat(input, '\n') FROM dibs_inputs AS edge WHERE edge.job = step.job"
-# Served by dibs_steps_of and the primary key of dibs_inputs. The columns are those of `Member`.
+# Served by dibs_members_of and the primary key of dibs_inputs. The columns are those of `Member`.
 MEMBERS = f"""
 SELECT job, task, state, changed, CASE WHEN inputs > 0 THEN ({_INPUTS}) END,
        CASE WHEN inputs > 0 AND version > {FIRST_VERSION}
             THEN coalesce(({_INPUTS} || '{ORIGIN}'), CASE WHEN waits = 1 THEN job END) END
-FROM dibs_steps AS step WHERE flow = ?
+FROM dibs_members AS step WHERE flow = ?
 """
 # SQLite only.
-_PAGE = f"{MEMBERS} AND rowid > coalesce((SELECT rowid FROM dibs_steps WHERE job = ?), 0) ORDER BY rowid LIMIT ?"
+_PAGE = f"{MEMBERS} AND rowid > coalesce((SELECT rowid FROM dibs_members WHERE job = ?), 0) ORDER BY rowid LIMIT ?"
 
 
 class FlowList:
@@ -67,7 +67,7 @@ class FlowList:
         connection: to a snapshot of the tables.
         namespace: with its dot, or "". None means all.
         since: flows that had finished by then are left out, because a part of them may be deleted.
-        last_job: returns the name in `dibs_steps` of the job after which a flow is named.
+        last_job: returns the name in `dibs_members` of the job after which a flow is named.
     """
 
     def __init__(

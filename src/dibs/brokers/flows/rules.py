@@ -42,7 +42,7 @@ _RANK = {"dead": 1, "cancelled": 2, "done": 3}
 
 
 class Step(msgspec.Struct, gc=False):
-    """A member of a flow, as a row of `dibs_steps`."""
+    """A member of a flow, as a row of `dibs_members`."""
 
     job: str
     flow: str

@@ -33,14 +33,14 @@ from dibs.model.message import Message
 Waiting = Literal["pending", "ready", "stalled"]
 
 #: How the names of the shared tables and their indexes begin.
-_TABLES = ("dibs_flows", "dibs_steps", "dibs_inputs")
+_TABLES = ("dibs_flows", "dibs_members", "dibs_inputs")
 # A call is apart from its step, because SQLite rewrites a whole row for each change of a count.
-_CALLS = "CREATE TABLE dibs_step_calls (job TEXT PRIMARY KEY, call BLOB NOT NULL) STRICT"
+_CALLS = "CREATE TABLE dibs_member_calls (job TEXT PRIMARY KEY, call BLOB NOT NULL) STRICT"
 _STEPS_WAITING = """
-CREATE INDEX dibs_steps_waiting ON dibs_steps (state, queue) WHERE state IN ('pending', 'ready', 'stalled')"""
+CREATE INDEX dibs_members_waiting ON dibs_members (state, queue) WHERE state IN ('pending', 'ready', 'stalled')"""
 # Served by the rowid. A dump keeps this order, in which `take_ready` releases jobs.
 _OLDEST = f"""
-SELECT rowid, coalesce(length(result), 0), {statements.STEP} FROM dibs_steps WHERE rowid > ? ORDER BY rowid LIMIT ?
+SELECT rowid, coalesce(length(result), 0), {statements.STEP} FROM dibs_members WHERE rowid > ? ORDER BY rowid LIMIT ?
 """  # noqa: S608
 #: A page of a dump gets no further record once its results have so many bytes.
 _PAGE_BYTES = 8 * 1024 * 1024

@@ -2,7 +2,7 @@
 
 Begin with `engine.py`, which implements `dibs.brokers.sql.engine` together with `session.py`.
 
-    enqueue   producer.py, enqueueing.py, fast_path.py; caller/ for `enqueue_in`; schema/public.sql from SQL
+    enqueue   producer.py, enqueueing.py, fast_path.py; caller/ for `enqueue_in`; functions/public.sql from SQL
     claim     tables/job_table.py, consumer/fast_path.py
     recovery  consumer/recovery.py, by the leases of consumer/lease.py
     wake-ups  wakeups.py, and results.py for callers

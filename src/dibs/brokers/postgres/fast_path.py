@@ -1,6 +1,6 @@
 """PostgreSQL's fast path for an enqueue of one job, or of many of one task. No I/O.
 
-It calls the functions in `schema/enqueueing.sql`. They store the same rows and give the same answers as
+It calls the functions in `functions/enqueueing.sql`. They store the same rows and give the same answers as
 `enqueueing.FUNCTION`, which takes all other sends.
 """
 

@@ -1,4 +1,4 @@
-"""Creates dibs' schema from the files in `schema/`, migrates an older one, or adds the objects that one lacks.
+"""Creates dibs' schema from `schema.sql` and `functions/`, migrates an older one, or adds the objects that one lacks.
 
 One statement does all of that, for dibs itself and for `dibs schema`. A migration runs the steps of `migration.py`,
 and replaces the functions in place. New objects get the owner and the rights of the older ones. If the schema is
@@ -26,11 +26,10 @@ from dibs.text import notices
 from dibs.text.commands import command
 from dibs.version import VERSION
 
-_FILES = (
-    *("meta.sql", "jobs.sql", "tables.sql", "workers.sql", "gate.sql", "rates.sql", "turns.sql", "order.sql"),
-    *("flows.sql", "errors.sql", "transitions.sql", "enqueueing.sql", "reconciling.sql", "pictures.sql"),
-    *("batches.sql", "sql_enqueue.sql", "public.sql", "sql_calls.sql", "requeueing.sql", "crowding.sql"),
-    *("journal.sql", "large_jobs.sql", "idling.sql"),
+#: The files in `functions/`. A type or an inlined function comes before its first use.
+_SUBJECTS = (
+    *("meta", "workers", "enqueueing", "claiming", "settling", "idling"),
+    *("gate", "rates", "turns", "order", "crowding", "flows", "sql_calls", "sql_enqueue", "public"),
 )
 _STATEMENT = re.compile(r"(?s)(?:\s|--[^\n]*)*+((?:--[^\n]*|\$\$.*?\$\$|'[^']*'|[^;])++);")
 _CREATED = re.compile(r"CREATE (?:\w+ )+?(dibs_\w+)")
@@ -159,8 +158,8 @@ def objects() -> dict[str, list[str]]:
     """Return the statements that create each object, in order. Their names are not qualified."""
     found: dict[str, list[str]] = {}
     statements: list[str] = []
-    for name in _FILES:
-        file = resources.files("dibs.brokers.postgres").joinpath("schema", name)
+    for name in ("schema.sql", *(f"functions/{subject}.sql" for subject in _SUBJECTS)):
+        file = resources.files("dibs.brokers.postgres").joinpath(name)
         for statement in _STATEMENT.findall(file.read_text("utf-8")):
             if created := _CREATED.match(statement):
                 statements = found[created[1]] = []

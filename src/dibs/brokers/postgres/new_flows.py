@@ -23,7 +23,7 @@ _shared_by_inputs = itemgetter(*map(statements.INPUT_COLUMNS.index, ("job", "mus
 
 
 def rows_of(members: Sequence[Message], prefix: str, now: int) -> dict[str, list[Any]]:
-    """Return the "steps", "inputs" and "flows" for `dibs_insert_flows`.
+    """Return the "members", "inputs" and "flows" for `dibs_insert_flows`.
 
     The server takes longer to parse JSON than to insert it. So neighbouring rows that differ only in an id are one
     array, whose last item lists those ids.
@@ -36,7 +36,7 @@ def rows_of(members: Sequence[Message], prefix: str, now: int) -> dict[str, list
     for shared, alike in groupby(tables.rows[statements.ADD_INPUT], _shared_by_inputs):
         _, places, names, _, _ = zip(*alike, strict=True)
         inputs.append((*shared, places[0], names))
-    return {"steps": steps, "inputs": inputs, "flows": tables.rows[statements.COUNT_FLOW]}
+    return {"members": steps, "inputs": inputs, "flows": tables.rows[statements.COUNT_FLOW]}
 
 
 class _EmptyTables:

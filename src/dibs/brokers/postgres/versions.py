@@ -6,7 +6,7 @@ from __future__ import annotations
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.tables.versions import Versions
 
-#: Also the default of `version` in `schema/meta.sql`.
+#: Also the default of `version` in `schema.sql`.
 SCHEMA_VERSION = 2
 #: A condition that fails once a migration has shut this version out. It must come before a transaction's first write.
 ADMITTED = f"dibs_admit({SCHEMA_VERSION})"

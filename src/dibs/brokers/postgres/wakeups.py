@@ -1,6 +1,6 @@
 """Wakes workers and waiting callers with NOTIFY, and times the polling that finds unannounced jobs.
 
-A notification is a hint. It may be left out (see `schema/workers.sql`), and none arrives through a pooler.
+A notification is a hint. It may be left out (see `functions/workers.sql`), and none arrives through a pooler.
 It reaches every worker, and so does the timer of a delayed job or a rate. So in a fleet, the workers that are woken
 in vain *rest*: they let the others answer first.
 """

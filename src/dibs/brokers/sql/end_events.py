@@ -1,7 +1,6 @@
 """Reacts to the end of jobs, inside the transaction that ends them.
 
-A feature that depends on ends adds its step to `handle`. Older versions of dibs end jobs without an event, so such a
-feature must also be able to catch up, as `schedules.tick` does. `split` must leave its jobs in the rest.
+A feature that depends on ends adds its step to `handle`. `split` must leave its jobs in the rest.
 """
 
 from __future__ import annotations

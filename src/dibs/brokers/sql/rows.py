@@ -28,7 +28,7 @@ from dibs.outcome import DeadLetter
 STATE_BITS = 2
 #: The largest body. SQLite refuses rows over a billion bytes by default; this leaves room for headers and an error.
 MAX_BODY_BYTES = 512 * 1024 * 1024
-#: The least seconds for which a member of a flow is kept, so that an end which an older version records is seen.
+#: The least seconds for which a member of a flow is kept, so that its flow can show it.
 #: The steps of a finished flow are kept as long. After that, `flows/pictures.py` has its picture.
 FLOW_KEEP = 600.0
 

@@ -24,13 +24,13 @@ _LAST_ID = 2 ** (63 - CLAIM_BITS) - 1
 
 
 class Worker(NamedTuple):
-    """A worker's row. `boot`, `lock` and `slot` are for the engine."""
+    """A worker's row. `boot`, `liveness` and `slot` are for the engine."""
 
     id: int
     host: str
     pid: int
     boot: str
-    lock: str
+    liveness: str
     #: JSON, with the namespace.
     queues: str
     slot: int
@@ -46,13 +46,14 @@ COLUMNS = ", ".join(Worker._fields)
 _ALL = f"SELECT {COLUMNS} FROM dibs_workers ORDER BY id"  # noqa: S608 -- of constants
 # Reads one row for each worker. An engine that stores tasks adds rows with a task and a tag in the other columns.
 DECLARED_TAGS = """
-SELECT member, CAST(NULL AS TEXT), CAST(NULL AS TEXT) FROM dibs_catalogs WHERE namespace = ?1 OR ?2 = 1
+SELECT registration, CAST(NULL AS TEXT), CAST(NULL AS TEXT) FROM dibs_catalogs
+WHERE revision IS NOT NULL AND (namespace = ?1 OR ?2 = 1)
 """
 _FREE_SLOT = """
 SELECT min(slot) + 1 FROM (SELECT -1 AS slot UNION ALL SELECT slot FROM dibs_workers) AS taken
 WHERE slot + 1 NOT IN (SELECT slot FROM dibs_workers)
 """
-_GIVEN = "slot", "host", "pid", "boot", "started", "lock", "queues"
+_GIVEN = "slot", "host", "pid", "boot", "started", "liveness", "queues"
 _ADD = insert_into("dibs_workers", _GIVEN) + " RETURNING id"
 ADD_WITH_ID = insert_into("dibs_workers", ("id", *_GIVEN)) + " ON CONFLICT (id) DO NOTHING"
 _REMOVE = "DELETE FROM dibs_workers WHERE id = ?"
@@ -97,6 +98,6 @@ def first_claim() -> int:
 
 def receipts_of(worker: int) -> tuple[int, int]:
     """Return the first and the last receipt that a worker can make."""
-    if worker > _LAST_ID:  # an earlier version gives out such ids, with which no claim succeeds
+    if worker > _LAST_ID:  # a released version may have stored such an id, with which no claim succeeded
         return 1, 0
     return worker << CLAIM_BITS, (worker + 1 << CLAIM_BITS) - 1

@@ -25,7 +25,7 @@ from dibs.errors import BadOption, BrokerBusy, DibsError, StoreUnusable, UsageEr
 from dibs.process.lending import Lent
 from dibs.text import notices
 
-#: In older versions, a checkpoint of the caller's connection can corrupt the file. See `storage/wal_checkpoints.py`.
+#: Before this SQLite, the caller's checkpoint can corrupt the file. See `storage/wal_checkpoints.py`.
 _SAFE_CHECKPOINTS = (3, 51, 3)
 #: In `Connection.info`: the transaction, weakly, and the name of its savepoint that must stay open.
 _KEPT = "dibs_savepoint"

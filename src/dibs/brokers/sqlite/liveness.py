@@ -54,7 +54,7 @@ def examine(directory: Path, worker: Worker) -> Iterator[Liveness]:
     try:
         # Only the inode counts, because a remounted volume may have another device number. A live worker has the
         # file open, so no other file can have its inode.
-        is_same = worker.lock.rpartition(":")[2] == str(os.fstat(descriptor).st_ino)
+        is_same = worker.liveness.rpartition(":")[2] == str(os.fstat(descriptor).st_ino)
         yield Liveness.DEAD if is_same else unproven
     finally:
         unlock(descriptor)

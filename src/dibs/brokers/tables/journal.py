@@ -16,11 +16,8 @@ from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, STALLED
 from dibs.ledger.job_info import StepInfo
 from dibs.ledger.journal_pages import PAGE_BYTES, JournalPage, PageRequest
-from dibs.model.headers import JOURNAL
 from dibs.model.journal import STEP_TAG, with_offsets
 
-#: The entries of a job without the header are those of an earlier job with its id, which an older version deleted.
-HAS_HEADER = f"""coalesce(headers, '') LIKE '%"{JOURNAL}":%'"""
 #: After an ANALYZE of few journals, SQLite would read the whole table.
 BY_KEY = "dibs_journal INDEXED BY sqlite_autoindex_dibs_journal_1"
 #: The offset at which the journal of `id` ends.
@@ -28,12 +25,11 @@ _END = "coalesce((SELECT start + length(data) FROM dibs_journal WHERE job = id O
 WANTED = """
 SELECT key AS place, json_extract(value, '$[0]') AS asked, json_extract(value, '$[1]') AS seen FROM json_each(?1)
 """
-JOB = f"JOIN (SELECT id, queue, task, state, (?2 = 1 OR {HAS_HEADER}) AS counts FROM dibs_jobs) ON id = asked"
-ENTRIES = f"LEFT JOIN {BY_KEY} ON counts AND job = id AND start >= seen AND start < seen + {PAGE_BYTES}"
+JOB = "JOIN dibs_jobs ON id = asked"
+ENTRIES = f"LEFT JOIN {BY_KEY} ON job = id AND start >= seen AND start < seen + {PAGE_BYTES}"
 # Served by the index of the ids, and by the primary key. As one statement, it needs no snapshot.
 PAGES = f"""
-SELECT place, id, queue, task, state,
-       CASE WHEN counts THEN {_END} ELSE 0 END, start, data
+SELECT place, id, queue, task, state, {_END}, start, data
 FROM ({WANTED}) AS wanted CROSS {JOB} {ENTRIES}
 """
 # Served by the primary key. Unlike `substr`, `length` reads no large value.
@@ -42,16 +38,11 @@ SELECT job, data FROM {BY_KEY} WHERE job IN (SELECT value FROM json_each(?))
 AND CASE WHEN length(data) < 2048 THEN substr(data, 2, 1) IN (?, ?) ELSE false END ORDER BY job, start
 """
 _ADD = "INSERT INTO dibs_journal (job, start, data) VALUES (?, ?, ?) ON CONFLICT DO NOTHING"
-# Served by the primary key, and the next one also by the index of the ids.
+# Served by the primary key.
 DELETE = f"DELETE FROM {BY_KEY} WHERE job IN (SELECT value FROM json_each(?))"
-DELETE_VOID = f"{DELETE} AND NOT coalesce((SELECT {HAS_HEADER} FROM dibs_jobs WHERE id = job), false)"
 
-_ENDS: Mapping[int, Literal["done", "dead", "cancelled"]] = {
-    DONE: "done",
-    DEAD: "dead",
-    STALLED: "dead",
-    CANCELLED: "cancelled",
-}
+_ENDS: Mapping[int, Literal["done", "dead", "cancelled"]]
+_ENDS = {DONE: "done", DEAD: "dead", STALLED: "dead", CANCELLED: "cancelled"}
 
 
 def read_pages(
@@ -60,7 +51,6 @@ def read_pages(
     *,
     resolve: Callable[[Collection[str]], Mapping[str, str]],
     is_own: Callable[[str], bool] = lambda _: True,
-    is_index: bool = False,
 ) -> dict[PageRequest, JournalPage]:
     """Do as `Ledger.journal_pages`.
 
@@ -69,12 +59,11 @@ def read_pages(
         requests: without duplicates.
         resolve: returns the jobs of merged calls.
         is_own: tells whether a queue with this stored name belongs to the app.
-        is_index: the tables are RabbitMQ's index, whose jobs lack the header.
     """
 
     def read(wanted: list[PageRequest]) -> dict[PageRequest, JournalPage]:
         pages: dict[PageRequest, JournalPage] = {}
-        rows = connection.execute(PAGES, (json.dumps(wanted), int(is_index))).fetchall()
+        rows = connection.execute(PAGES, (json.dumps(wanted),)).fetchall()
         for place, job, queue, task, state, size_bytes, start, data in rows:
             if (page := pages.get(wanted[place])) is None:
                 if not is_own(queue):
@@ -118,8 +107,3 @@ def add(connection: Connection, job_id: str, entries: Iterable[bytes], offset: i
 def delete(connection: Connection, ids: Collection[str]) -> None:
     """Delete the journals of these jobs."""
     connection.execute(DELETE, (json.dumps(list(ids)),))
-
-
-def delete_void(connection: Connection, ids: Collection[str]) -> None:
-    """Do as `delete` for those of the jobs that lack the header."""
-    connection.execute(DELETE_VOID, (json.dumps(list(ids)),))

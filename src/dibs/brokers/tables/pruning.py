@@ -30,7 +30,6 @@ SELECT EXISTS (SELECT 1 FROM dibs_bodies), EXISTS (SELECT 1 FROM dibs_tags), EXI
 _FORGET_RUNS = "DELETE FROM dibs_runs WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_NOTES = "DELETE FROM dibs_notes WHERE job IN (SELECT value FROM json_each(?))"
 _FORGET_MERGES = "DELETE FROM dibs_merges WHERE job IN (SELECT value FROM json_each(?))"
-_FORGET_LETTERS = "DELETE FROM dibs_letters WHERE letter IN (SELECT value FROM json_each(?))"
 _FORGET_BODIES = "DELETE FROM dibs_bodies WHERE job IN (SELECT value FROM json_each(?))"
 
 
@@ -81,9 +80,3 @@ def forget_lives(connection: Connection, ids: Collection[str]) -> None:
 def forget_notes(connection: Connection, ids: Collection[str]) -> None:
     """Delete the progress and log of these jobs."""
     connection.execute(_FORGET_NOTES, (json.dumps(list(ids)),))
-
-
-def forget_letters(connection: Connection, seqs: Collection[int]) -> None:
-    """Delete the stored groups of the jobs at these places, which are no longer dead letters."""
-    if seqs:
-        connection.execute(_FORGET_LETTERS, (json.dumps(list(seqs)),))

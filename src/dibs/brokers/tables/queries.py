@@ -90,9 +90,8 @@ IN_SCOPE = "queue BETWEEN :low AND :high AND queue NOT IN (SELECT value FROM jso
 
 #: The headers that may be shown and searched.
 HEADERS = "CASE WHEN private = 0 THEN headers END"
-#: The error by which a dead letter is grouped, and its stored group or NULL. See `ledger/letter_groups.py`.
+#: The error by which a dead letter is grouped. See `ledger/letter_groups.py`.
 LETTER_ERROR = "CASE WHEN private = 0 THEN coalesce(death_error, '') ELSE '' END"
-LETTER_GROUP = "(SELECT error_group FROM dibs_letters WHERE letter = seq AND died = ended)"
 
 
 class _Summary(msgspec.Struct, gc=False):
@@ -157,7 +156,7 @@ AND (CAST(:task AS TEXT) IS NULL OR task = :task)
 AND (CAST(:reason AS TEXT) IS NULL OR reason = :reason)
 AND (:skips_stalled = 0 OR coalesce(reason, '') <> 'dependency')
 AND (CAST(:error AS TEXT) IS NULL
-     OR CASE WHEN state = {DEAD} THEN coalesce({LETTER_GROUP}, :error) = :error ELSE attempt > 1 OR crashes > 0 END)
+     OR CASE WHEN state = {DEAD} THEN coalesce(error_group, :error) = :error ELSE attempt > 1 OR crashes > 0 END)
 AND (CAST(:since AS BIGINT) IS NULL OR {ENQUEUED_IN_RANGE} OR {RAN_IN_RANGE})
 """
 # In the order of the primary key. It reads only the times, which is several times faster than `FITS`.
@@ -197,10 +196,10 @@ _PLACES = {
         *((RUNNING, ""), (DONE, f"AND state >= {DONE}"), (CANCELLED, f"AND state >= {DONE}")),
     )
 }
-# Served by dibs_dead, and by the primary key of dibs_letters.
+# Served by dibs_dead alone.
 PLACES_IN_GROUP = f"""
 SELECT seq FROM dibs_jobs WHERE state = {DEAD} AND queue BETWEEN :low AND :high AND +seq < :before
-AND coalesce({LETTER_GROUP}, :error) = :error LIMIT :few
+AND coalesce(error_group, :error) = :error LIMIT :few
 """
 _QUEUES = "SELECT name FROM dibs_queues WHERE name BETWEEN ? AND ?"
 # Reads the whole table.

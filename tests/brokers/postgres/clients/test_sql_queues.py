@@ -6,8 +6,10 @@ import psycopg
 import pytest
 
 from dibs import Dibs, Done, Limit
+from dibs.cli.main import main
 from dibs.model.message import now_ms
 from dibs.schedules.registrations import Registration
+from tests.support.older_schemas import make_older
 from tests.support.sql_calls import enqueue, warnings_of
 
 SHARED = Limit("printers", ordered=True)
@@ -161,3 +163,66 @@ def test_an_invalid_call_uses_no_start_of_a_rate(fleet):
     fleet.call("x")
 
     assert results(app) == b"x"
+
+
+def count_rows(world):
+    tables = "dibs_tasks", "dibs_profile_tasks", "dibs_profile_queues"
+    return [world.sql(f"SELECT count(*) FROM dibs.{table}")[0][0] for table in tables]
+
+
+def with_tasks(app, names, limit):
+    for name in names:
+        app.task(name=name, queue="q0", limit=limit)(label)
+    return app
+
+
+@pytest.mark.parametrize("workers", [1, 20])
+def test_the_rows_grow_with_tasks_plus_queues_and_not_with_deployments(fleet, postgres_world, workers):
+    queues = [f"q{number}" for number in range(20)]
+
+    for version in range(3):
+        limit = Limit(f"v{version}", ordered=True)
+        app = with_tasks(fleet.app("q0", limit, *queues), map(str, range(29)), limit)
+        for first in range(workers):
+            fleet.start(app, *queues[first::workers])
+
+    assert count_rows(postgres_world) == [30, 30, 21]  # with the queue "default"
+    assert {fleet.limit_of(queue=queue) for queue in queues} == {"v2"}
+
+
+def test_a_queue_keeps_the_limit_of_a_task_that_its_newest_worker_lacks(fleet, postgres_world):
+    fleet.start(with_tasks(fleet.app("a", Limit("a", rate=1)), ["other"], None), "a")
+    fleet.start(fleet.app("b", Limit("b", rate=1)), "b")
+    with closing(Dibs(postgres_world.url)) as later:
+        fleet.start(with_tasks(later, ["other"], None), "a")
+
+    assert [fleet.limit_of(queue=queue) for queue in "ab"] == ["a", "b"]
+    assert count_rows(postgres_world)[:2] == [2, 3]
+
+
+def test_a_rollback_brings_back_the_limits_that_a_deployment_has_replaced(fleet):
+    old, new = (fleet.app("a", Limit(name, rate=1)) for name in ("old", "new"))
+    for app, queue in ((old, "a"), (new, "a"), (old, "a"), (new, "b")):
+        fleet.start(app, queue)
+
+    assert [fleet.limit_of(queue=queue) for queue in "ab"] == ["old", "new"]
+
+
+def test_each_queue_keeps_its_limit_through_a_migration_also_for_the_role_of_a_trigger(fleet, postgres_world):
+    for queue, limit in (("a", "a"), ("free", None), ("b", "b")):
+        fleet.start(fleet.app(queue, limit and Limit(limit, rate=1), "bulk-*"), queue).close()
+    make_older(postgres_world)
+    with postgres_world.node.role() as role:
+        postgres_world.sql(f"""
+            GRANT USAGE ON SCHEMA dibs TO {role};
+            GRANT SELECT ON dibs.dibs_tasks TO {role};
+            GRANT SELECT, INSERT ON dibs.dibs_calls, dibs.dibs_states, dibs.dibs_waiting, dibs.dibs_tags TO {role}
+        """)
+
+        assert main(["migrate", "--url", postgres_world.url]) == 0
+
+        with psycopg.connect(postgres_world.url_for(user=role), autocommit=True) as fleet.connection:
+            limits = [fleet.limit_of(queue=queue) for queue in ("a", "b", "free", "bulk-1", "unknown")]
+        postgres_world.sql(f"DROP OWNED BY {role}")
+    assert limits == ["a", "b", None, "b", None]
+    assert count_rows(postgres_world)[0] == 1

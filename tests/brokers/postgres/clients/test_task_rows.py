@@ -16,7 +16,7 @@ def registration(started, **queues):
 
 
 def rows(world):
-    return dict(world.sql("SELECT namespace || name, entry->>'queue' FROM dibs.dibs_tasks WHERE namespace !~ '#'"))
+    return dict(world.sql("SELECT namespace || name, entry->>'queue' FROM dibs.dibs_tasks"))
 
 
 def consume(world, **options):

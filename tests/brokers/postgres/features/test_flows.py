@@ -86,7 +86,7 @@ def test_a_flow_is_sent_in_one_round_trip_and_gets_the_rows_of_a_transaction(pos
     monkeypatch.setattr(shared_session, "_TRUST", HOUR)
     clerk, flow = new_clerk(), batch(3)
     tables = [
-        "SELECT to_jsonb(s) - 'changed' FROM dibs.dibs_steps AS s ORDER BY job",
+        "SELECT to_jsonb(s) - 'changed' FROM dibs.dibs_members AS s ORDER BY job",
         "SELECT to_jsonb(f) - 'changed' FROM dibs.dibs_flows AS f",
         "SELECT * FROM dibs.dibs_inputs ORDER BY place",
         "SELECT id, state, due, keep, headers, body FROM dibs.dibs_jobs ORDER BY seq",
@@ -94,7 +94,7 @@ def test_a_flow_is_sent_in_one_round_trip_and_gets_the_rows_of_a_transaction(pos
     clerk.send(flow)
     wanted = [postgres_world.sql(query) for query in tables]
     postgres_world.sql(
-        "TRUNCATE dibs.dibs_steps, dibs.dibs_flows, dibs.dibs_inputs, dibs.dibs_calls, dibs.dibs_states"
+        "TRUNCATE dibs.dibs_members, dibs.dibs_flows, dibs.dibs_inputs, dibs.dibs_calls, dibs.dibs_states"
     )
     with clerk.broker._engine.session() as session:
         before = session.connection.round_trips

@@ -112,7 +112,8 @@ def test_a_dropped_schema_is_reported_and_created_again(postgres_world):
 
 
 def test_every_object_of_the_schemas_files_is_created_and_found(postgres_world):
-    files = resources.files("dibs.brokers.postgres").joinpath("schema").iterdir()
+    folder = resources.files("dibs.brokers.postgres")
+    files = [folder / "schema.sql", *(folder / "functions").iterdir()]
     written = [name for file in files for name in re.findall(r"(?m)^CREATE [A-Z ]+ (\w+)", file.read_text())]
 
     with postgres_world.open()._engine.session() as session:

@@ -12,7 +12,7 @@ from dibs.brokers.tables import schema
 from tests.brokers.flows.model import batches, fan_out, random_records
 from tests.brokers.postgres.clerks import new_clerk_fixture  # noqa: F401
 
-TABLES = ["dibs.dibs_flows", "dibs.dibs_steps", "dibs.dibs_inputs"]
+TABLES = ["dibs.dibs_flows", "dibs.dibs_members", "dibs.dibs_inputs"]
 
 
 def batch(flow, size):

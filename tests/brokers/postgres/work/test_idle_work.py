@@ -14,7 +14,7 @@ DELETE FROM dibs.dibs_states
 """
 OTHER_WORKERS = """
 WITH added AS (
-    INSERT INTO dibs.dibs_workers (slot, pid, started, host, boot, lock, queues)
+    INSERT INTO dibs.dibs_workers (slot, pid, started, host, boot, liveness, queues)
     SELECT 0, 1, 1, 'h', 'b', '', '["q0"]' FROM generate_series(1, %s) RETURNING id)
 INSERT INTO dibs.dibs_sessions (worker, beat, steady, lease, boot, lock)
 SELECT id, now(), now() - interval '2 hours', interval '1 hour', pg_postmaster_start_time(), 7 FROM added

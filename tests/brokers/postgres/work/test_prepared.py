@@ -16,7 +16,7 @@ from dibs.schedules.registrations import Registration
 from tests.support.waiting import job, receive, until
 
 #: These have a row for each worker, paused task, limit or queue, so a statement may read all of them.
-SMALL = {"dibs_workers", "dibs_catalogs", "dibs_pauses", "dibs_limits", "dibs_terms", "dibs_blocked_queues"}
+SMALL = {"dibs_workers", "dibs_catalogs", "dibs_pauses", "dibs_limits", "dibs_blocked_queues"}
 MAINTENANCE = pruner.LEFTOVERS, scheduler.PEEK, catalogs.VERSION
 
 

@@ -39,8 +39,7 @@ _NOTICE = 0.05
 
 # The functions are served by the primary keys.
 _ATTACH = "SELECT dibs_attach(?, ?, ?, ?)"
-# A negative slot tells dibs_lock_offered that this worker can wait for a key.
-_SET_GRACE = "UPDATE dibs_workers SET lock = ?, slot = -1 WHERE id = ? AND boot = ?"
+_SET_GRACE = "UPDATE dibs_workers SET liveness = ? WHERE id = ? AND boot = ?"
 _RELOCK = "SELECT pg_try_advisory_lock(CAST(? AS bigint))"
 HEARTBEAT = f"SELECT has_peers, has_cancels FROM dibs_beat(?, ?, ?) WHERE {ADMITTED}"  # noqa: S608 -- of constants
 _OWN_ROW = "SELECT 1 FROM dibs_workers WHERE id = ? AND boot = ? FOR UPDATE"

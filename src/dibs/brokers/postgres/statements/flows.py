@@ -11,8 +11,8 @@ from dibs.brokers.sql.flows import picture_list, pictures
 
 _TEXTS = {"job", "flow", "namespace", "state", "task", "queue", "cause", "detail", "input"}
 _ENDED_COLUMNS = (*STEP_COLUMNS, "detail", "result")
-_OF_INPUT = "LATERAL (SELECT * FROM dibs_steps WHERE job = edge.input LIMIT 1) AS step"
-_OF_JOB = "LATERAL (SELECT * FROM dibs_steps WHERE job = edge.job LIMIT 1) AS step"
+_OF_INPUT = "LATERAL (SELECT * FROM dibs_members WHERE job = edge.input LIMIT 1) AS step"
+_OF_JOB = "LATERAL (SELECT * FROM dibs_members WHERE job = edge.job LIMIT 1) AS step"
 
 
 def _edges(condition: str) -> str:
@@ -31,9 +31,9 @@ def _setting(columns: tuple[str, ...]) -> str:
     return f"ON CONFLICT (job) DO UPDATE SET {', '.join(f'{name} = excluded.{name}' for name in changed)}"
 
 
-_ADD_STEPS = f"INSERT INTO dibs_steps ({', '.join(_ENDED_COLUMNS)}) SELECT * FROM {_rows(_ENDED_COLUMNS)}"
+_ADD_STEPS = f"INSERT INTO dibs_members ({', '.join(_ENDED_COLUMNS)}) SELECT * FROM {_rows(_ENDED_COLUMNS)}"
 _SET_STEPS = f"""
-INSERT INTO dibs_steps ({statements.STEP}, detail) SELECT *, '' FROM {_rows(STEP_COLUMNS)} {_setting(STEP_COLUMNS)}
+INSERT INTO dibs_members ({statements.STEP}, detail) SELECT *, '' FROM {_rows(STEP_COLUMNS)} {_setting(STEP_COLUMNS)}
 """
 _ADD_INPUTS = f"""
 INSERT INTO dibs_inputs ({", ".join(statements.INPUT_COLUMNS)}) SELECT * FROM {_rows(statements.INPUT_COLUMNS)}
@@ -47,13 +47,15 @@ SELECT {statements.NEEDED_END} FROM dibs_inputs AS edge, {_OF_INPUT} WHERE edge.
 """
 _UNFINISHED = swap(
     statements.UNFINISHED,
-    "dibs_inputs AS edge CROSS JOIN dibs_steps AS step",
+    "dibs_inputs AS edge CROSS JOIN dibs_members AS step",
     f"{_edges('job = above.id')} CROSS JOIN {_OF_INPUT}",
 )
 _INNER_FAN_OUTS = swap(statements.INNER_FAN_OUTS, "dibs_inputs AS edge", _edges("job = above.id AND place < 0"))
 _BELOW = swap(statements.BELOW, "dibs_inputs AS edge", _edges("input = below.id"))
 _FOLLOWING = {
-    statement: swap(swap(statement, "dibs_inputs AS edge", _edges("input = below.id")), "dibs_steps AS step", _OF_JOB)
+    statement: swap(
+        swap(statement, "dibs_inputs AS edge", _edges("input = below.id")), "dibs_members AS step", _OF_JOB
+    )
     for statement in (statements.ALL_DEPENDENTS, statements.CANCELLED_WITH, statements.REVIVED_WITH)
 }
 _WAITS_FOR = f"SELECT step.job, task, state FROM dibs_inputs AS edge, {_OF_INPUT} WHERE edge.job = ? ORDER BY place"
@@ -87,8 +89,8 @@ REPLACED = {
     statements.BELOW: _BELOW,
     statements.DEPENDENT_STEPS: swap(
         swap(statements.DEPENDENT_STEPS, "CROSS JOIN", "CROSS JOIN LATERAL"),
-        "FROM dibs_steps)",
-        "FROM dibs_steps WHERE job = edge.id LIMIT 1)",
+        "FROM dibs_members)",
+        "FROM dibs_members WHERE job = edge.id LIMIT 1)",
     ),
     statements.WAITS_FOR: _WAITS_FOR,
     statements.NEEDED_BY: _NEEDED_BY,

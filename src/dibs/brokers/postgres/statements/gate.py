@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dibs.brokers.postgres.editing import swap
+from dibs.brokers.sql import registrations
 from dibs.brokers.sql.consumer import pruner
 from dibs.brokers.sql.flows.cancel_backlog import ANY_FLOW
 from dibs.brokers.sql.gate import covers, merges, order_table, rate_table, report
@@ -10,19 +11,19 @@ from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER
 from dibs.brokers.sql.schedules import scheduler
 
-_JOIN = """
+_JOIN = f"""
 WITH counted AS (
-    INSERT INTO dibs_schedulers AS known SELECT CAST(?1 AS text), 1 WHERE CAST(?1 AS text) IS NOT NULL
+    INSERT INTO dibs_schedulers AS known VALUES (CAST(?1 AS text), 1)
     ON CONFLICT (namespace) DO UPDATE SET joined = known.joined + 1)
-UPDATE dibs_workers SET schedules_namespace = CAST(?1 AS text), schedules = ?2 WHERE id = ?3
-"""
+{registrations.JOIN_SCHEDULES}"""  # noqa: S608 -- of constants
 # Served by dibs_schedules_wake and dibs_schedules_rewind.
 _PEEK = """
 SELECT (SELECT min(wake) FROM dibs_schedules WHERE namespace = ?1),
        (SELECT max(rewind) FROM dibs_schedules WHERE namespace = ?1),
        CASE WHEN ?2 = 1 AND EXISTS (SELECT 1 FROM dibs_schedules WHERE namespace = ?1) THEN
-           (SELECT string_agg(id || ':' || (schedules_namespace IS NOT DISTINCT FROM ?1), ',' ORDER BY id)
-            FROM dibs_workers) || '/' || coalesce((SELECT joined FROM dibs_schedulers WHERE namespace = ?1), 0) END
+           (SELECT string_agg(id || ':' || (namespace = ?1 AND schedules IS NOT NULL), ',' ORDER BY id)
+            FROM dibs_workers LEFT JOIN dibs_catalogs ON worker = id)
+           || '/' || coalesce((SELECT joined FROM dibs_schedulers WHERE namespace = ?1), 0) END
 """
 
 # After a vacuum the planner may expect one row in each table, and would join the view by scanning whole indexes.
@@ -31,7 +32,7 @@ _UNFINISHED = """(
     SELECT * FROM dibs_states,
     LATERAL (SELECT id, task, headers, enqueued, expires FROM dibs_calls WHERE seq = dibs_states.seq LIMIT 1) AS call
 ) AS job"""
-_STEP_OF_COVER = "LATERAL (SELECT * FROM dibs_steps WHERE job = cover.job LIMIT 1)"
+_STEP_OF_COVER = "LATERAL (SELECT * FROM dibs_members WHERE job = cover.job LIMIT 1)"
 _JOB_OF_COVER = """LATERAL (
     SELECT id, headers, state
     FROM dibs_calls AS call, LATERAL (SELECT * FROM dibs_states WHERE seq = call.seq LIMIT 1) AS own
@@ -72,12 +73,12 @@ REPLACED = {
     scheduler.HEADERS_OF: swap(scheduler.HEADERS_OF, "dibs_jobs", _BY_ID.format("?1")),
     scheduler.QUEUE_OF: swap(scheduler.QUEUE_OF, "dibs_jobs", _BY_ID.format("?1")),
     covers.TAKING_CALLS: swap(covers.TAKING_CALLS, "dibs_jobs", _JOB_OF_COVER),
-    **{each: swap(each, "dibs_steps", _STEP_OF_COVER) for each in (covers.COUNT, report.COVERING)},
+    **{each: swap(each, "dibs_members", _STEP_OF_COVER) for each in (covers.COUNT, report.COVERING)},
     report.AHEAD: _AHEAD,
     order_table.FIRSTS: f"SELECT * FROM dibs_firsts({_LISTED})",  # noqa: S608
     rate_table.READ: f"SELECT {rate_table.COLUMNS} FROM dibs_read_rates({_LISTED})",  # noqa: S608
     pruner.LEFTOVERS: _LEFTOVERS,
     merges.RESOLVE: _RESOLVE,
-    scheduler.JOIN: _JOIN,
+    registrations.JOIN_SCHEDULES: _JOIN,
     scheduler.PEEK: _PEEK,
 }

@@ -11,14 +11,13 @@ _WANTED = """
 SELECT CAST(place - 1 AS integer) AS place, pair ->> 0 AS asked, CAST(pair ->> 1 AS bigint) AS seen
 FROM json_array_elements(CAST(?1 AS json)) WITH ORDINALITY AS given (pair, place)
 """
-_JOB = f"""JOIN
-LATERAL (SELECT seq, id, task, (?2 = 1 OR {journal.HAS_HEADER}) AS counts FROM dibs_calls
-         WHERE id = asked OFFSET 0) AS call
+_JOB = """JOIN
+LATERAL (SELECT seq, id, task FROM dibs_calls WHERE id = asked OFFSET 0) AS call
 CROSS JOIN LATERAL (SELECT queue, state FROM dibs_jobs AS job WHERE job.seq = call.seq OFFSET 0) AS states
 """
 _ENTRIES = f"""
 LEFT JOIN LATERAL (SELECT start, data FROM dibs_journal
-                   WHERE counts AND job = id AND start >= seen AND start < seen + {PAGE_BYTES}
+                   WHERE job = id AND start >= seen AND start < seen + {PAGE_BYTES}
                    OFFSET 0) AS page ON true
 """
 _PAGES = swap(swap(swap(journal.PAGES, journal.WANTED, _WANTED), journal.JOB, _JOB), journal.ENTRIES, _ENTRIES)
@@ -27,5 +26,4 @@ REPLACED = {
     journal.PAGES: _PAGES,
     journal.STEPS: swap(journal.STEPS, journal.BY_KEY, "dibs_journal"),
     journal.DELETE: swap(journal.DELETE, journal.BY_KEY, "dibs_journal"),
-    journal.DELETE_VOID: swap(swap(journal.DELETE_VOID, journal.BY_KEY, "dibs_journal"), "dibs_jobs", "dibs_calls"),
 }

@@ -11,7 +11,7 @@ from dibs.brokers.postgres.editing import swap
 from dibs.brokers.postgres.libpq.binding import ByColumns
 from dibs.brokers.sql.workers import DECLARED_TAGS
 from dibs.brokers.tables.ledger import arrivals, error_counts, job_counts, letter_groups
-from dibs.brokers.tables.queries import ENQUEUED_IN_RANGE, LETTER_GROUP, NEXT_IN_RANGE, RAN_IN_RANGE, STRIDE
+from dibs.brokers.tables.queries import ENQUEUED_IN_RANGE, NEXT_IN_RANGE, RAN_IN_RANGE, STRIDE
 
 _EACH_QUEUE = "queue = ANY (ARRAY(SELECT name FROM dibs_queues WHERE name BETWEEN :low AND :high))"
 #: The table of the done and cancelled jobs, with the columns that it lacks.
@@ -45,7 +45,7 @@ SELECT span, start, queue, id, dead, retried, earliest, latest FROM found WHERE 
 """)
 # Served by the primary key.
 _SET_GROUP = ByColumns(
-    "UPDATE dibs_states SET error_group = (CAST(?3 AS text[]))[array_position(CAST(?1 AS bigint[]), seq)] "
+    "UPDATE dibs_states SET error_group = (CAST(?2 AS text[]))[array_position(CAST(?1 AS bigint[]), seq)] "
     "WHERE seq = ANY(?1)"
 )
 # Reads one row for each task. A removed task keeps its row, so only the newest rows of each queue count.
@@ -80,7 +80,6 @@ def _replace_counts(statements: job_counts.Statements, join: str) -> Iterator[tu
         table = _FINISHED if status in ("done", "cancelled") else "dibs_states"
         for shared in parts:
             own = swap(shared, "dibs_jobs", f"{table} AS states {join}")
-            own = swap(own, LETTER_GROUP, "error_group") if join else own
             yield shared, swap(own, job_counts.EACH_QUEUE, _EACH_QUEUE) if job_counts.EACH_QUEUE in own else own
 
 
@@ -96,7 +95,7 @@ REPLACED = {
     **dict(_replace_counts(job_counts.IN_QUEUES, "")),
     **dict(_replace_counts(job_counts.FITTING, _CALL)),
     **dict(_replace_counts(job_counts.CANDIDATES, _CALL)),
-    job_counts.CHECKED: swap(swap(job_counts.CHECKED, job_counts.BY_IDS, _BY_IDS), LETTER_GROUP, "error_group"),
+    job_counts.CHECKED: swap(job_counts.CHECKED, job_counts.BY_IDS, _BY_IDS),
     letter_groups.ADD: _SET_GROUP,
     error_counts.ADD: _ADD_ERRORS,
     error_counts.RENEW: _skipping_locked(_RENEW),

@@ -122,15 +122,6 @@ def _by_id(statement: str) -> str:
     return swap(f"{before}true{after}", "dibs_jobs", _FROM_CALLS.format(condition))
 
 
-def _with_own_group(statement: str) -> str:
-    """Make a statement read a dead letter's group from its own row, or from dibs_dead alone."""
-    if queries.LETTER_GROUP in statement:
-        statement = swap(statement, queries.LETTER_GROUP, "error_group")
-    if "dibs_letters" in statement:  # PostgreSQL has no such table
-        statement = swap(statement, letter_groups.JOIN_GROUPS, "")
-    return statement
-
-
 # Served by dibs_tags_of. As a join without statistics, it would start at the tags and go through `:seqs` for each.
 _TAGS_OF_JOBS = """
 SELECT number FROM dibs_tags
@@ -152,7 +143,7 @@ _SELECTING_BY_STATE = (
     *(queue_stats.OVER, queue_stats.DEAD, queue_stats.DEAD_LAST, dead_letters.SMALL_LETTERS),
     *(moving.NEXT[DELAYED], moving.NEXT[PARKED], moving.NEXT[DEAD], moving.NEXT_PARKED, moving.NEXT_DUE),
     *(moving.MARKED, *moving.COUNT_STAYING),
-    *(letter_groups.WITHOUT_ROW, letter_groups.EXAMPLES),
+    *(letter_groups.WITHOUT_GROUP, letter_groups.EXAMPLES),
 )
 _SELECTING_BY_ID = (
     *(queries.BY_ID, queries.BY_IDS, queries.DETAILS, queries.WHOLE_DETAILS),
@@ -162,12 +153,8 @@ _SELECTING_BY_ID = (
     *(moving.PARKED_AMONG, snoozes.SNOOZED, covers.JOBS, bulk_reads.TIMED_JOBS, unfinished.NAMED),
 )
 
-_OWN = {
+REPLACED = {
     tags.OF_JOBS: _TAGS_OF_JOBS,
-    **{
-        statement: statement
-        for statement in (queries.PLACES_IN_GROUP, letter_groups.COUNTS, letter_groups.LAST_AT_TIMES)
-    },
     **{statement: _by_state(statement) for statement in _SELECTING_BY_STATE},
     **{statement: _by_id(statement) for statement in _SELECTING_BY_ID},
     **{statement: _by_state(own) for statement, own in _BACKLOG.items()},
@@ -185,9 +172,6 @@ _OWN = {
     queue_stats.MINUTES: _MINUTES,
     queue_stats.ADD_HOURS: _ADD_HOURS,
     queue_stats.SET_DEPTH: _SET_DEPTH,
-}
-REPLACED = {
-    **{shared: _with_own_group(own) for shared, own in _OWN.items()},
     glances.GLANCE: swap(glances.GLANCE, "seq FROM dibs_jobs", "seq FROM dibs_calls"),
     glances.ANY_LARGE: _ANY_LARGE,
     reading.LAST_SEQ: swap(reading.LAST_SEQ, "dibs_jobs", "dibs_states"),

@@ -1,4 +1,4 @@
-"""The job table on PostgreSQL, where many transactions write at once. `schema/transitions.sql` has its functions.
+"""The job table on PostgreSQL, where many transactions write at once. It calls those in `functions/`.
 
 A job's row in `dibs_states` decides every race: a statement locks that row first, and checks its state again. A
 statement that makes a job ready or delayed must set `xid`, or workers with a bookmark would pass over the job.
@@ -230,8 +230,8 @@ _DELETE_MOVED = _DELETE.format(_IS_MOVING)
 _FORGETTABLE = """
 SELECT 1 FROM dibs_finished WHERE state = ? AND ended + keep >= ? AND ended + keep < ? ORDER BY ended + keep LIMIT 1
 """
-_PRUNE = "SELECT cardinality(ids), last, dibs_forget_journals(ids) IS NULL FROM dibs_prune(?, ?, ?, ?)"
-_FORGET = "SELECT dibs_forget(?1), dibs_forget_journals(?1)"
+_PRUNE = "SELECT cardinality(ids), last FROM dibs_prune(?, ?, ?, ?)"
+_FORGET = "SELECT dibs_forget(?)"
 _APPEND = "SELECT dibs_append(?, ?, ?, ?)"
 #: A statement gets no further entry of a journal once it has so many bytes.
 _APPEND_BYTES = 8 * 1024 * 1024
@@ -502,7 +502,7 @@ class PostgresJobTable(JobTable):
     def prune(self, connection: Connection, most: int) -> int:
         now, total = self.now(), 0
         for state, first in self._pruned.items():
-            count, last, _ = connection.execute(_PRUNE, (state, first, now, most - total)).fetchone()
+            count, last = connection.execute(_PRUNE, (state, first, now, most - total)).fetchone()
             total += count
             if count:
                 self._pruned[state] = max(first, min(last, now - _LATE))

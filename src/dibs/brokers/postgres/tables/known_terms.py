@@ -8,16 +8,15 @@ import msgspec
 from dibs.brokers.sql.gate import limit_terms
 from dibs.brokers.tables.connection import Connection
 
-# Served by the primary keys. Each write of a row changes its xmin, and a worker's terms change with its numbers.
+# Served by the primary keys. Each write of a row changes its xmin.
 READ = f"""
 SELECT stamp, CASE WHEN stamp <> ?2 THEN CAST(to_json(ARRAY(
     SELECT json_build_array(worker, name, running, terms)
     FROM ({limit_terms.READ}) AS found (worker, name, running, terms))) AS text) END
 FROM encode(sha256(record_send(ROW(
     CAST(?1 AS text), {limit_terms.HAS_PAUSES}, {limit_terms.HAS_COVERS}, ARRAY(SELECT id FROM dibs_workers),
-    ARRAY(SELECT xmin FROM dibs_limits WHERE namespace = ?1), ARRAY(SELECT xmin FROM dibs_holds WHERE namespace = ?1),
-    ARRAY(SELECT xmin FROM dibs_terms WHERE namespace = ?1 AND declared_by = {limit_terms.BY_HAND})))),
-    'hex') AS stamp
+    ARRAY(SELECT xmin FROM dibs_limits WHERE namespace = ?1), ARRAY(SELECT xmin FROM dibs_holds WHERE namespace = ?1)
+))), 'hex') AS stamp
 """
 
 

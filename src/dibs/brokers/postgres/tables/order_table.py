@@ -1,4 +1,4 @@
-"""The statements of strict order for PostgreSQL. `schema/order.sql` explains the locks."""
+"""The statements of strict order for PostgreSQL. `functions/order.sql` explains the locks."""
 
 from __future__ import annotations
 

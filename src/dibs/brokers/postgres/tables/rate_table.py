@@ -1,4 +1,4 @@
-"""The statements of rates and pauses for PostgreSQL. See `schema/rates.sql`.
+"""The statements of rates and pauses for PostgreSQL. See `functions/rates.sql`.
 
 Only the holder of a key's lock changes its rate state. A statement on timers skips those that are being replaced.
 """

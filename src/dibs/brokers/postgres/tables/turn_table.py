@@ -1,4 +1,4 @@
-"""The statements of fair turns for PostgreSQL, each with one round trip at most. See `schema/turns.sql`."""
+"""The statements of fair turns for PostgreSQL, each with one round trip at most. See `functions/turns.sql`."""
 
 from __future__ import annotations
 

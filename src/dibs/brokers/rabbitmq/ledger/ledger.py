@@ -303,7 +303,7 @@ class RabbitLedger(TableLedger):
         self.refresh()
         return self._follower().ask(
             lambda connection: journal.read_pages(
-                connection, requests, resolve=lambda ids: merges.resolve(connection, ids), is_index=True
+                connection, requests, resolve=lambda ids: merges.resolve(connection, ids)
             )
         )
 

@@ -49,7 +49,7 @@ task, coalesce(reason, ''), CASE WHEN CAST(:error AS TEXT) IS NOT NULL THEN {que
 # Served by dibs_dead, in its order.
 RANGE = f"""
 FROM dibs_jobs WHERE state = {DEAD} AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended < :before
-AND +seq <= :last AND (CAST(:error AS TEXT) IS NULL OR coalesce({queries.LETTER_GROUP}, :error) = :error)
+AND +seq <= :last AND (CAST(:error AS TEXT) IS NULL OR coalesce(error_group, :error) = :error)
 ORDER BY ended, seq LIMIT :limit
 """
 WINDOW = f"SELECT {_CANDIDATE} {RANGE}"

@@ -40,7 +40,7 @@ _Search = Callable[[Connection], list[tuple[int, int]]]
 CANDIDATES = f"SELECT seq, {queries.BODY_SIZE} FROM dibs_jobs"  # noqa: S608 -- of constants
 #: A flow that can still advance stays where it is, with all its jobs. Served by the primary keys.
 IS_MOVABLE = """(headers IS NULL OR 0 = coalesce((
-    SELECT unfinished + stalled FROM dibs_flows WHERE flow = (SELECT flow FROM dibs_steps WHERE job = id)), 0))"""
+    SELECT unfinished + stalled FROM dibs_flows WHERE flow = (SELECT flow FROM dibs_members WHERE job = id)), 0))"""
 #: The order of each state's index.
 _ORDERS = {READY: "priority DESC, seq", DELAYED: "due, seq", PARKED: "due, seq", DEAD: "ended, seq"}
 # Each is served by its state's index, in its order.

@@ -21,14 +21,14 @@ LEASE_MS = 5000
 # Served by the primary keys.
 _ADD = """
 INSERT INTO dibs_cancel_backlog (flow, stage, job, taken)
-SELECT flow, ?, job, 0 FROM dibs_steps WHERE job IN (SELECT value FROM json_each(?)) ON CONFLICT DO NOTHING
+SELECT flow, ?, job, 0 FROM dibs_members WHERE job IN (SELECT value FROM json_each(?)) ON CONFLICT DO NOTHING
 """
 _FIRST = "SELECT stage, job FROM dibs_cancel_backlog WHERE flow = ? ORDER BY stage, job LIMIT ?"
 _REMOVE = "DELETE FROM dibs_cancel_backlog WHERE flow = ? AND stage = ? AND job BETWEEN ? AND ?"
 _ROOTS = "flow = ? AND stage = 0"
 _TAKE_ROOTS = f"UPDATE dibs_cancel_backlog SET taken = ?1 WHERE {_ROOTS} AND abs(?1 - taken) >= ? RETURNING job"
 _REMOVE_ROOTS = f"DELETE FROM dibs_cancel_backlog WHERE {_ROOTS} AND job IN (SELECT value FROM json_each(?))"
-_SIZES = "SELECT flow, steps FROM dibs_flows WHERE flow IN (SELECT value FROM json_each(?))"
+_SIZES = "SELECT flow, members FROM dibs_flows WHERE flow IN (SELECT value FROM json_each(?))"
 #: A flow that has a backlog, or NULL.
 ANY_FLOW = "(SELECT flow FROM dibs_cancel_backlog ORDER BY flow LIMIT 1)"
 

@@ -35,11 +35,11 @@ from dibs.outcome import Dead, Done, FannedOut, Outcome
 _RELEASED_AT_ONCE = 200
 
 # Served by the primary key. It inserts nothing, or fails as the insertion of a job with a taken id does.
-_REFUSE_KNOWN = "INSERT INTO dibs_steps SELECT * FROM dibs_steps WHERE job IN (SELECT value FROM json_each(?))"
+_REFUSE_KNOWN = "INSERT INTO dibs_members SELECT * FROM dibs_members WHERE job IN (SELECT value FROM json_each(?))"
 # Served by dibs_inputs_of and the primary keys.
 _NEEDING = "FROM dibs_inputs WHERE input = {} AND must_succeed = 1"
 _MUCH_NEEDED = f"""
-SELECT {statements.STEP} FROM dibs_steps AS step
+SELECT {statements.STEP} FROM dibs_members AS step
 WHERE job {statements.IDS} AND (SELECT 1 {_NEEDING.format("step.job")} LIMIT 1 OFFSET ?) = 1
 """
 _SOME_EDGES = f"SELECT job, place {_NEEDING.format('?')} LIMIT ?"

@@ -20,15 +20,15 @@ from dibs.ledger.job_info import JobInfo
 # Served by dibs_pictures_newest and dibs_pictures_newest_in.
 _NEWEST = f"{PICTURES} ORDER BY changed DESC LIMIT ?"
 _NEWEST_IN = f"{PICTURES} WHERE namespace = ? ORDER BY changed DESC LIMIT ?"
-# Served by dibs_picture_steps_of.
-_WITH_JOB = "SELECT picture FROM dibs_picture_steps WHERE job = ?"
-# Served by dibs_picture_steps_open. A replayed job may be dead again before the next review.
-_LETTERS = f"SELECT job, task FROM dibs_picture_steps WHERE picture = ? AND {OPEN} ORDER BY state LIMIT ?"
-# Served by the primary key and dibs_steps_of. A large flow is copied in many transactions.
+# Served by dibs_picture_members_of.
+_WITH_JOB = "SELECT picture FROM dibs_picture_members WHERE job = ?"
+# Served by dibs_picture_members_open. A replayed job may be dead again before the next review.
+_LETTERS = f"SELECT job, task FROM dibs_picture_members WHERE picture = ? AND {OPEN} ORDER BY state LIMIT ?"
+# Served by the primary key and dibs_members_of. A large flow is copied in many transactions.
 MEMBERS = f"""
-SELECT {STEP} FROM dibs_picture_steps WHERE picture = :name
+SELECT {STEP} FROM dibs_picture_members WHERE picture = :name
 UNION ALL
-SELECT {COPIED} FROM dibs_steps AS step
+SELECT {COPIED} FROM dibs_members AS step
 WHERE flow = (SELECT flow FROM dibs_flows WHERE flow = :flow AND flow || '\n' || changed = :name)
 """
 

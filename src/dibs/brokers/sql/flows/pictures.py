@@ -1,8 +1,8 @@
 """Keeps the pictures of finished flows, for as long as a flow's last job is kept or one of its jobs is a dead letter.
 
 The pruner copies each step that it deletes: its id, task, state, time and edges, but no result and no error. Only
-`picture_list.py` reads the copies, so they hold no id and release no job. A pruner of dibs 0.4 copies nothing, and a
-picture that would lack steps is not kept. The caller has begun the transaction and locked the flows.
+`picture_list.py` reads the copies, so they hold no id and release no job. A picture that would lack steps, as
+of a flow that dibs 0.4.0 began to prune, is not kept. The caller has begun the transaction and locked the flows.
 """
 # ruff: noqa: S608 -- built from constants
 
@@ -23,7 +23,7 @@ from dibs.brokers.tables.schema import insert_into
 from dibs.brokers.tables.states import CANCELLED, DEAD, DONE
 
 #: The ms between two reviews of a picture with a replayed job, and of one with a dead letter. The latter only finds
-#: what `follow` was not told: a move, or an action of an older version.
+#: what `follow` was not told: a move, or an action from before a migration.
 _WHILE_REPLAYED, _WHILE_DEAD = 10_000, 86_400_000
 #: Reading a picture's dead and replayed steps counts as at least this many steps of a batch.
 _LEAST_COST = 10
@@ -61,12 +61,12 @@ class MemberRow(NamedTuple):
 
 _FIELDS = [field.name for field in fields(Picture)]
 PICTURES = f"SELECT {', '.join(_FIELDS)} FROM dibs_pictures"
-#: The condition of dibs_picture_steps_open.
+#: The condition of dibs_picture_members_open.
 OPEN = "state IN ('dead', 'released')"
 NAME = "known.flow || '\n' || known.changed"
 _IS_ORIGIN = f"substr(edge.job, length(edge.job)) = '{ORIGIN}'"
 _EDGES = "SELECT group_concat({}, '\n') FROM dibs_inputs AS edge WHERE {}"
-#: The columns of `dibs_picture_steps`, from a `step`. An edge is deleted with either of its ends, so both record it.
+#: The columns of `dibs_picture_members`, from a `step`. Either end deletes an edge, so both record it.
 COPIED = f"""
 step.job, step.task, step.state, step.changed, ({_EDGES.format("input", "edge.job = step.job")}),
 ({_EDGES.format("edge.job", f"input = step.job AND NOT {_IS_ORIGIN}")}),
@@ -76,16 +76,16 @@ STEP = "job, task, state, changed, inputs, dependents, origin_of"
 
 # Served by the primary keys and dibs_inputs_of.
 COPY = f"""
-INSERT INTO dibs_picture_steps (picture, {STEP})
-SELECT name, {COPIED} FROM dibs_steps AS step CROSS JOIN dibs_flows AS known CROSS JOIN dibs_pictures
+INSERT INTO dibs_picture_members (picture, {STEP})
+SELECT name, {COPIED} FROM dibs_members AS step CROSS JOIN dibs_flows AS known CROSS JOIN dibs_pictures
 WHERE step.job {IDS} AND known.flow = step.flow AND name = {NAME} ON CONFLICT DO NOTHING
 """
-# Served by the primary keys and dibs_steps_of. A deleted step is the last job, or an input of another step.
+# Served by the primary keys and dibs_members_of. A deleted step is the last job, or an input of another step.
 _WHOLE = f"""
 SELECT flow, namespace, changed FROM dibs_flows AS known WHERE flow {IDS}
 AND (SELECT 1 FROM dibs_pictures WHERE name = {NAME}) IS NULL
-AND (SELECT flow FROM dibs_steps WHERE job = known.flow) = flow
-AND (SELECT 1 FROM dibs_steps AS step WHERE step.flow = known.flow AND state IN ('done', 'dead') AND inputs > 0
+AND (SELECT flow FROM dibs_members WHERE job = known.flow) = flow
+AND (SELECT 1 FROM dibs_members AS step WHERE step.flow = known.flow AND state IN ('done', 'dead') AND inputs > 0
      AND inputs > (SELECT count(*) FROM dibs_inputs AS edge WHERE edge.job = step.job) LIMIT 1) IS NULL
 """
 # Served by the index of the ids.
@@ -93,26 +93,27 @@ JOBS = f"SELECT id, queue, state, coalesce(enqueued, 0), coalesce(ended, 0), kee
 # Served by the primary keys.
 NAMED = f"{PICTURES} WHERE name {IDS}"
 _UNCOPIED = f"SELECT {NAME} FROM dibs_flows AS known WHERE flow {IDS}"
-_SIZES = f"SELECT picture, count(*) FROM dibs_picture_steps WHERE picture {IDS} GROUP BY picture"
+_SIZES = f"SELECT picture, count(*) FROM dibs_picture_members WHERE picture {IDS} GROUP BY picture"
 ADD = insert_into("dibs_pictures", _FIELDS)
 _SET = "UPDATE dibs_pictures SET counts = ?, changed = ?, due = ? WHERE name = ?"
-_SET_STEP = "UPDATE dibs_picture_steps SET state = ?, changed = ? WHERE picture = ? AND job = ?"
+_SET_STEP = "UPDATE dibs_picture_members SET state = ?, changed = ? WHERE picture = ? AND job = ?"
 _DELETE_STEPS = f"""
-DELETE FROM dibs_picture_steps
-WHERE (picture, job) IN (SELECT picture, job FROM dibs_picture_steps WHERE picture {IDS} ORDER BY picture LIMIT ?)
+DELETE FROM dibs_picture_members
+WHERE (picture, job) IN (SELECT picture, job FROM dibs_picture_members WHERE picture {IDS} ORDER BY picture LIMIT ?)
 """
 _DELETE_EMPTY = f"""
-DELETE FROM dibs_pictures WHERE name {IDS} AND (SELECT 1 FROM dibs_picture_steps WHERE picture = name LIMIT 1) IS NULL
+DELETE FROM dibs_pictures WHERE name {IDS}
+AND (SELECT 1 FROM dibs_picture_members WHERE picture = name LIMIT 1) IS NULL
 """
 # Served by dibs_pictures_due.
 _DUE = "SELECT name, flow FROM dibs_pictures WHERE due <= ? ORDER BY due LIMIT ?"
-# Served by dibs_picture_steps_of. The concatenation rules out dibs_picture_steps_open.
+# Served by dibs_picture_members_of. The concatenation rules out dibs_picture_members_open.
 _OPEN_AMONG = f"""
-SELECT picture, job, state FROM dibs_picture_steps WHERE job {IDS} AND state || '' IN ('dead', 'released')
+SELECT picture, job, state FROM dibs_picture_members WHERE job {IDS} AND state || '' IN ('dead', 'released')
 """
-# Served by dibs_picture_steps_open. Replayed jobs come first.
+# Served by dibs_picture_members_open. Replayed jobs come first.
 _OPEN_OF = (
-    f"SELECT picture, job, state FROM dibs_picture_steps WHERE picture = ? AND {OPEN} ORDER BY state DESC LIMIT ?"
+    f"SELECT picture, job, state FROM dibs_picture_members WHERE picture = ? AND {OPEN} ORDER BY state DESC LIMIT ?"
 )
 
 

@@ -23,11 +23,11 @@ from dibs.ledger.flow_info import FlowInfo, FlowStatus
 
 # Served by the primary keys.
 _OWN = """
-SELECT job FROM dibs_steps AS step
+SELECT job FROM dibs_members AS step
 WHERE job IN (SELECT value FROM json_each(?)) AND (SELECT namespace FROM dibs_flows WHERE flow = step.flow) = ?
 """
 # Served by the indexes of the states, and by the primary key.
-_IS_MEMBER = "(SELECT 1 FROM dibs_steps WHERE job = id) = 1"
+_IS_MEMBER = "(SELECT 1 FROM dibs_members WHERE job = id) = 1"
 _WAITING_MEMBERS = {
     state: " UNION ALL ".join(
         f"SELECT id FROM dibs_jobs WHERE {part} AND queue = :queue AND {_IS_MEMBER}" for part in parts

@@ -91,7 +91,7 @@ class FlowTransitions:
         self._record_cancels([event.id for event in events if event.status == "cancelled"])
 
     def catch_up(self, ids: Collection[str]) -> None:
-        """Continue after what an older version has done to these members."""
+        """Continue after changes of these members that their steps lack. Only a migration finds such members."""
         self._advance(self.records.catch_up(ids))
 
     def replay(self, ids: Collection[str]) -> None:

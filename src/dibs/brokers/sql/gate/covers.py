@@ -1,6 +1,6 @@
 """The table `dibs_covers`, an index of the keys that jobs keep while they wait for their children.
 
-A row counts only while its job's step is pending, so a key is free however the job ends, also in an older version.
+A row counts only while its job's step is pending, so a key is free however the job ends.
 The step of a purged job is pending until its children have ended. A claim asks by key, because the number of pending
 jobs has no bound. An ordered key has room for one job, so its order needs nothing more.
 """
@@ -22,7 +22,7 @@ from dibs.model.covering import with_covered, without_key
 from dibs.model.keys import Keys
 
 #: The rows that count, with their steps. Served by the primary key of the steps.
-COVERING = "dibs_covers AS cover CROSS JOIN dibs_steps AS step WHERE step.job = cover.job AND state = 'pending'"
+COVERING = "dibs_covers AS cover CROSS JOIN dibs_members AS step WHERE step.job = cover.job AND state = 'pending'"
 # Served by dibs_covers_by_key and the index of the ids.
 _OF_KEYS = "covered IN (SELECT value FROM json_each(?))"
 COUNT = f"SELECT covered, count(*) FROM {COVERING} AND {_OF_KEYS} GROUP BY covered"
@@ -39,13 +39,13 @@ _REFUSE_CALLS = "UPDATE dibs_covers SET takes_calls = 0 WHERE job IN (SELECT val
 _FREE = "DELETE FROM dibs_covers WHERE job IN (SELECT value FROM json_each(?)) AND covered = ? RETURNING job, keys"
 _SET_KEYS = "UPDATE dibs_covers SET keys = ? WHERE job = ?"
 _REMOVE = "DELETE FROM dibs_covers WHERE job IN (SELECT value FROM json_each(?)) RETURNING covered"
-_PRUNE = "DELETE FROM dibs_covers WHERE (SELECT 1 FROM dibs_steps AS step WHERE step.job = dibs_covers.job) IS NULL"
+_PRUNE = "DELETE FROM dibs_covers WHERE (SELECT 1 FROM dibs_members AS step WHERE step.job = dibs_covers.job) IS NULL"
 
 
 def add(connection: Connection, jobs: Mapping[str, Keys]) -> None:
     """Let pending jobs hold these keys."""
     if jobs:
-        remove(connection, jobs)  # an older version may have left rows
+        remove(connection, jobs)  # a purged job with this id may have left rows
         added = [
             (job_id, key, msgspec.json.encode(keys).decode(), int(not keys.is_member))
             for job_id, keys in jobs.items()
@@ -94,5 +94,5 @@ def remove(connection: Connection, ids: Collection[str]) -> list[str]:
 
 
 def prune(connection: Connection) -> None:
-    """Delete the rows of forgotten flows, whose jobs an older version has ended."""
+    """Delete the rows of forgotten flows, which purged jobs have left."""
     connection.execute(_PRUNE)

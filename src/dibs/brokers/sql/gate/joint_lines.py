@@ -2,7 +2,7 @@
 
 Between the lines of two keys that open in turn, a backlog would move back and forth for every start. So a job that
 meets another closed key moves to the *joint line* of all the keys that it has met, which is open only if they all
-are. It is a resting line, and version 0.4.0 takes it for that of a key which its jobs do not have.
+are. It is a resting line.
 
 Many joint lines can wait for one key, such as one for each tenant. Claims keep reading only the best few. Each other
 line sends its first job to that key's own line as a *scout*, and rests until the scout leaves.

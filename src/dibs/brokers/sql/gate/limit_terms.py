@@ -1,7 +1,4 @@
-"""The terms of the limits: those that workers declare, and those set by hand.
-
-`dibs_limits` has the numbers of running jobs, which version 0.2.0 reads too. `dibs_terms` has the rest.
-"""
+"""The table `dibs_limits`: the terms that workers declare, and those set by hand."""
 
 from __future__ import annotations
 
@@ -9,6 +6,7 @@ import functools
 from collections.abc import Iterable, Mapping
 
 import msgspec
+from msgspec.structs import astuple
 
 from dibs.brokers.tables.connection import Connection
 from dibs.model.keys import Declared, Keys, RateOverride, Terms, latest_terms, running_of
@@ -20,30 +18,26 @@ _IS_VALID = f"(declared_by = {BY_HAND} OR declared_by IN (SELECT id FROM dibs_wo
 #: The values of `Numbers.has_pauses` and `has_covers`. Served by dibs_rates_paused and a primary key.
 HAS_PAUSES = "(SELECT max(paused_until) FROM dibs_rates WHERE paused_until > 0) IS NOT NULL"
 HAS_COVERS = "(SELECT max(job) FROM dibs_covers) IS NOT NULL"
-# Served by the primary keys. A worker's terms follow its number, and replace it. Of equal declarations, only the
-# newest is returned. The rows without a name are the two flags, and the others without a worker are holds.
+# Served by the primary keys. Of equal declarations, only the newest is returned. The rows without a name are the two
+# flags, and the others without a worker are holds.
 READ = f"""
-SELECT max(declared_by), name, running, '' FROM dibs_limits WHERE namespace = ?1 AND {_IS_VALID}
-    GROUP BY name, running, declared_by = {BY_HAND}
-UNION ALL SELECT max(declared_by), name, 0, terms FROM dibs_terms WHERE namespace = ?1 AND {_IS_VALID}
-    GROUP BY name, terms
-UNION ALL SELECT 0, name, 0, '' FROM dibs_holds WHERE namespace = ?1 AND worker IN (SELECT id FROM dibs_workers)
-UNION ALL SELECT 0, '', 0, '' WHERE {HAS_PAUSES}
-UNION ALL SELECT 0, '', 1, '' WHERE {HAS_COVERS}
-ORDER BY 1, 4
+SELECT max(declared_by), name, running, terms FROM dibs_limits WHERE namespace = ?1 AND {_IS_VALID}
+    GROUP BY name, running, terms, declared_by = {BY_HAND}
+UNION ALL SELECT 0, name, 0, NULL FROM dibs_holds WHERE namespace = ?1 AND worker IN (SELECT id FROM dibs_workers)
+UNION ALL SELECT 0, '', 0, NULL WHERE {HAS_PAUSES}
+UNION ALL SELECT 0, '', 1, NULL WHERE {HAS_COVERS}
+ORDER BY 1
 """  # noqa: S608
 _SET = """
-INSERT INTO dibs_limits (namespace, declared_by, name, running) VALUES (?, ?, ?, ?)
-ON CONFLICT (namespace, declared_by, name) DO UPDATE SET running = excluded.running
-"""
-_SET_TERMS = """
-INSERT INTO dibs_terms (namespace, declared_by, name, terms) VALUES (?, ?, ?, ?)
-ON CONFLICT (namespace, declared_by, name) DO UPDATE SET terms = excluded.terms
-"""
-_RESET = "DELETE FROM dibs_limits WHERE namespace = ? AND declared_by = ? AND name = ?"
-_RESET_TERMS = "DELETE FROM dibs_terms WHERE namespace = ? AND declared_by = ? AND name = ?"
-_PRUNE = f"DELETE FROM dibs_limits WHERE NOT {_IS_VALID}"  # noqa: S608
-_PRUNE_TERMS = f"DELETE FROM dibs_terms WHERE NOT {_IS_VALID}"  # noqa: S608
+INSERT INTO dibs_limits (namespace, declared_by, name, running, terms) VALUES (?, ?, ?, ?, ?)
+ON CONFLICT (namespace, declared_by, name) DO UPDATE SET """
+_RUNNING, _TERMS = "running = excluded.running", "terms = excluded.terms"
+_PRUNE = f"DELETE FROM dibs_limits WHERE NOT {_IS_VALID} OR running IS NULL AND terms IS NULL"  # noqa: S608
+
+
+class _RateByHand(msgspec.Struct, omit_defaults=True):
+    rate: float
+    per: int | None = None
 
 
 class Numbers(msgspec.Struct):
@@ -81,7 +75,7 @@ def read(connection: Connection, prefix: str) -> Numbers:
     return to_numbers(connection.execute(READ, (prefix,)))
 
 
-def to_numbers(rows: Iterable[tuple[int, str, int, str]]) -> Numbers:
+def to_numbers(rows: Iterable[tuple[int, str, int | None, str | None]]) -> Numbers:
     """Return what counts according to the rows of `READ`."""
     found = Numbers()
     declared: list[tuple[str, Declared]] = []
@@ -95,49 +89,39 @@ def to_numbers(rows: Iterable[tuple[int, str, int, str]]) -> Numbers:
         elif not worker:
             found.held.add(name)
         elif worker != BY_HAND:
-            declared.append((name, _decode(terms) if terms else running))
-        elif terms:
-            found.rates[name] = _decode_rate(terms)
+            declared.append((name, _decode(terms) if terms else running or 0))
         else:
-            found.overrides[name] = running
+            if terms:
+                found.rates[name] = RateOverride(*astuple(msgspec.json.decode(terms, type=_RateByHand)))
+            if running is not None:
+                found.overrides[name] = running
     found.declared = latest_terms(declared)
     return found
 
 
 def declare(connection: Connection, prefix: str, worker: int, limits: Mapping[str, Declared]) -> None:
-    """Store a worker's terms, and delete those of workers that are gone."""
+    """Store a worker's terms, and delete those of workers that are gone and those that were reset."""
     connection.execute(_PRUNE)
-    connection.execute(_PRUNE_TERMS)
-    connection.executemany(_SET, [(prefix, worker, name, running_of(terms)) for name, terms in limits.items()])
-    connection.executemany(_RESET_TERMS, [(prefix, worker, name) for name in limits])
-    if more := {name: msgspec.json.encode(terms) for name, terms in limits.items() if isinstance(terms, Terms)}:
-        connection.executemany(_SET_TERMS, [(prefix, worker, name, terms.decode()) for name, terms in more.items()])
+    rows = [
+        (prefix, worker, name, running_of(terms), _encode(terms) if isinstance(terms, Terms) else None)
+        for name, terms in limits.items()
+    ]
+    connection.executemany(f"{_SET}{_RUNNING}, {_TERMS}", rows)
 
 
 def override(connection: Connection, prefix: str, name: str, running: int | None) -> None:
     """Set a number by hand; None resets it."""
-    if running is None:
-        connection.execute(_RESET, (prefix, BY_HAND, name))
-    else:
-        connection.execute(_SET, (prefix, BY_HAND, name, running))
+    connection.execute(_SET + _RUNNING, (prefix, BY_HAND, name, running, None))
 
 
 def override_rate(connection: Connection, prefix: str, name: str, rate: float | None, per: int | None) -> None:
     """Set a rate by hand; None resets it."""
-    if rate is None:
-        connection.execute(_RESET_TERMS, (prefix, BY_HAND, name))
-    else:
-        connection.execute(_SET_TERMS, (prefix, BY_HAND, name, _encode_rate(rate, per)))
+    terms = None if rate is None else _encode(_RateByHand(rate, per))
+    connection.execute(_SET + _TERMS, (prefix, BY_HAND, name, None, terms))
 
 
-def _encode_rate(rate: float, per: int | None) -> str:
-    # Version 0.3.0 passes the whole text to float(), which reads the period as decimals too small to change the rate.
-    return repr(rate) if per is None else f"{rate:.30f}_{per}"
-
-
-def _decode_rate(text: str) -> RateOverride:
-    starts, _, per = text.partition("_")
-    return RateOverride(float(starts), int(per) if per else None)
+def _encode(terms: Terms | _RateByHand) -> str:
+    return msgspec.json.encode(terms).decode()
 
 
 @functools.lru_cache(1024)

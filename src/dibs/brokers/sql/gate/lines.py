@@ -1,7 +1,7 @@
 """The names of the lines in `dibs_waiting`. A name is a key, or "" for the jobs that met no closed key, after marks.
 
 A claim reads the first job of each line, except for the resting lines and those behind another job. The number of
-those has no bound. No key begins with a mark, because keys are printable. Version 0.2.0 reads all lines alike.
+those has no bound. No key begins with a mark, because keys are printable.
 """
 
 from __future__ import annotations

@@ -50,7 +50,7 @@ def leave(connection: Connection, gate: GateTable, ids: Collection[str]) -> list
 
 
 class OrderCheck:
-    """Releases jobs whose predecessor was ended by an older version, or whose limit is no longer ordered."""
+    """Releases jobs whose release was skipped, as for a locked row, or whose limit is no longer ordered."""
 
     def __init__(self, connection: Connection, gate: GateTable, prefix: str) -> None:
         self._connection = connection

@@ -10,7 +10,7 @@ from dibs.brokers.sql.gate.key_use import Candidate, KeyUse
 from dibs.brokers.sql.gate.table import GateTable
 from dibs.brokers.tables.connection import Connection
 
-#: The ms after which the line of a covered key is read again. An older version frees its key without waking it.
+#: The ms after which the line of a covered key is read again. A purged job frees its key without waking it.
 _COVERED_REST = 10_000
 
 

@@ -21,6 +21,6 @@ def record(
         kind = kind_of(message.task, reason, error)
         failures.append(Failed(kind, message.id, prefix + message.queue, at, error, is_dead=reason is not None))
         if reason is not None:
-            dead.append((delivery.receipt[0], at, kind.id))
+            dead.append((delivery.receipt[0], kind.id))
     letter_groups.add(connection, dead)
     error_counts.add(connection, failures, prefix=prefix, now=now)

@@ -38,7 +38,8 @@ WHERE job.id IN (SELECT value FROM json_each(?)) AND +state = {RUNNING}
 """  # noqa: S608 -- of constants
 # There are few requests, because only running jobs have one.
 _ASKED_IN_FLOW = """
-SELECT min(asked) FROM dibs_cancels WHERE (SELECT flow FROM dibs_steps AS step WHERE step.job = dibs_cancels.job) = ?
+SELECT min(asked) FROM dibs_cancels
+WHERE (SELECT flow FROM dibs_members AS step WHERE step.job = dibs_cancels.job) = ?
 """
 
 

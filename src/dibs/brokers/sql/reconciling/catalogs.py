@@ -1,43 +1,35 @@
-"""The table `dibs_catalogs`: which worker has which tasks. Begins no transaction.
+"""Which worker has which tasks, from the table of `sql/registrations.py`. Begins no transaction.
 
-A worker without a row is stopping or of version 0.3.0. It counts with the catalog that it stores for the schedules,
-but leads no task.
+A worker without a revision is starting or stopping. It counts while it runs the schedules, but leads no task.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-import msgspec
-
 from dibs.brokers.reconciling import Precedence
+from dibs.brokers.sql import registrations
 from dibs.brokers.sql.engine import Session
-from dibs.brokers.sql.known_registrations import KnownRegistrations
-from dibs.brokers.sql.workers import COLUMNS
 from dibs.brokers.tables.connection import Connection
 from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import TaskEntry, unpack_catalog
 
 _JOIN = """
-INSERT INTO dibs_catalogs AS known (worker, namespace, revision, member) VALUES (?, ?, 1, ?)
+INSERT INTO dibs_catalogs AS known (worker, namespace, revision, registration) VALUES (?, ?, 1, ?)
 ON CONFLICT (worker) DO UPDATE
-SET namespace = excluded.namespace, revision = known.revision + 1, member = excluded.member
+SET namespace = excluded.namespace, revision = coalesce(known.revision, 0) + 1, registration = excluded.registration
 """
 # Otherwise `version` would not show a worker that comes and goes between two readings.
 _TOUCH = """
 UPDATE dibs_catalogs SET revision = revision + 1
-WHERE worker = (SELECT min(worker) FROM dibs_catalogs WHERE namespace = ?)
+WHERE worker = (SELECT min(worker) FROM dibs_catalogs WHERE namespace = ? AND revision IS NOT NULL)
 """
-_LEAVE = "DELETE FROM dibs_catalogs WHERE worker = ?"
-_PRUNE = "DELETE FROM dibs_catalogs WHERE worker NOT IN (SELECT id FROM dibs_workers)"
+_LEAVE = "UPDATE dibs_catalogs SET revision = NULL WHERE worker = ?"
+_COUNTS = "(revision IS NOT NULL OR schedules IS NOT NULL)"
 # Served by the primary keys.
-_WORKERS = "dibs_workers LEFT JOIN dibs_catalogs ON worker = id WHERE coalesce(namespace, schedules_namespace) = ?1"
-_READ = f"""
-SELECT CASE WHEN id NOT IN (SELECT value FROM json_each(?2)) THEN coalesce(member, schedules) END, revision, {COLUMNS}
-FROM {_WORKERS} ORDER BY id
-"""  # noqa: S608
 VERSION = f"""
-SELECT count(*) || '/' || count(revision) || '/' || sum(id) || '/' || sum(coalesce(revision, 0)) FROM {_WORKERS}
+SELECT count(*) || '/' || count(revision) || '/' || sum(id) || '/' || sum(coalesce(revision, 0))
+FROM {registrations.WORKERS} AND {_COUNTS}
 """  # noqa: S608
 
 
@@ -61,13 +53,13 @@ class Roster(NamedTuple):
 
 def join(connection: Connection, prefix: str, worker: int, registration: Registration) -> None:
     """Store or replace a worker's catalog, and delete those of workers that are gone."""
-    connection.execute(_PRUNE)
+    connection.execute(registrations.PRUNE)
     connection.execute(_TOUCH, (prefix,))
-    connection.execute(_JOIN, (worker, prefix, msgspec.json.encode(registration)))
+    connection.execute(_JOIN, (worker, prefix, registrations.encode(registration)))
 
 
 def leave(connection: Connection, worker: int) -> None:
-    """Delete a worker's catalog."""
+    """Store that a worker no longer reconciles."""
     connection.execute(_LEAVE, (worker,))
 
 
@@ -80,7 +72,7 @@ class Reader:
     """Reads the catalogs that it does not know yet."""
 
     def __init__(self) -> None:
-        self._known = KnownRegistrations(_READ, Registration)
+        self._known = registrations.KnownRegistrations(_COUNTS, revision="revision", schedules="NULL")
 
     def read(self, session: Session, prefix: str) -> Roster:
         """Return the present workers."""

@@ -1,8 +1,7 @@
 """The table `dibs_passes`: how far each task's declaration is applied. Also its holds. Begins no transaction.
 
 A task has a *common* row, which follows its newest declaration. It stands for every queue without a row of its own.
-A queue gets one when workers differ in the declaration, or when a pass must leave one of its jobs alone. Its name is
-stored after the namespace and a `#`, where version 0.4.0 does not look.
+A queue gets one when workers differ in the declaration, or when a pass must leave one of its jobs alone.
 
 Each worker that waits for a pass stores its own hold, which counts only while that worker is registered.
 """
@@ -26,20 +25,17 @@ from dibs.schedules.task_catalog import TaskEntry
 COMMON = ""
 
 # Served by the primary keys.
-_READ = """
-SELECT namespace, task, declaration, ordering, position, last_seq FROM dibs_passes
-WHERE namespace = ?1 OR (namespace > ?2 AND namespace < ?3)
-"""
+_READ = "SELECT task, queue, declaration, ordering, position, last_seq FROM dibs_passes WHERE namespace = ?"
 _INSERT = """
-INSERT INTO dibs_passes (namespace, task, declaration, ordering, position, last_seq) VALUES (?1, ?2, ?3, ?4, ?5, ?6)
-ON CONFLICT (namespace, task) DO"""
+INSERT INTO dibs_passes (namespace, queue, task, declaration, ordering, position, last_seq)
+VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT (namespace, task, queue) DO"""
 _ADD = f"{_INSERT} NOTHING"
 _STORE = f"""{_INSERT} UPDATE SET declaration = excluded.declaration, ordering = excluded.ordering,
     position = excluded.position, last_seq = excluded.last_seq
 """
-_DELETE = "DELETE FROM dibs_passes WHERE namespace = ? AND task = ?"
-_OF_TASKS = "namespace = ?1 AND task IN (SELECT value FROM json_each(?2))"
-_ADVANCE = f"UPDATE dibs_passes SET position = ?3 WHERE {_OF_TASKS} AND position < ?3"  # noqa: S608
+_DELETE = "DELETE FROM dibs_passes WHERE namespace = ? AND queue = ? AND task = ?"
+_OF_TASKS = "namespace = ?1 AND queue = ?2 AND task IN (SELECT value FROM json_each(?3))"
+_ADVANCE = f"UPDATE dibs_passes SET position = ?4 WHERE {_OF_TASKS} AND position < ?4"  # noqa: S608
 _HOLD = "INSERT INTO dibs_holds (namespace, worker, task, name) VALUES (?, ?, ?, ?)"
 _END_HOLD = "DELETE FROM dibs_holds WHERE namespace = ? AND worker = ? AND task = ?"
 _OWN_OR_LEFT = "dibs_holds WHERE worker = ? OR worker NOT IN (SELECT id FROM dibs_workers)"
@@ -118,8 +114,8 @@ def lock(session: Session, prefix: str) -> None:
 def read(connection: Connection, prefix: str) -> Rows:
     """Return the rows of a namespace."""
     rows: Rows = {}
-    for place, task, *row in connection.execute(_READ, (prefix, f"{prefix}#", f"{prefix}$")).fetchall():
-        rows.setdefault(task, {})[place[len(prefix) + 1 :]] = Pass(*row)
+    for task, queue, *row in connection.execute(_READ, (prefix,)).fetchall():
+        rows.setdefault(task, {})[queue] = Pass(*row)
     return rows
 
 
@@ -152,31 +148,24 @@ def store(connection: Connection, prefix: str, before: Rows, after: Rows) -> Non
     changed, deleted = [], []
     for task, rows in after.items():
         stored = before.get(task, {})
-        changed += [(_place(prefix, queue), task, *row) for queue, row in rows.items() if row != stored.get(queue)]
-        deleted += [(_place(prefix, queue), task) for queue in stored.keys() - rows.keys()]
+        changed += [(prefix, queue, task, *row) for queue, row in rows.items() if row != stored.get(queue)]
+        deleted += [(prefix, queue, task) for queue in stored.keys() - rows.keys()]
     if changed:
         connection.executemany(_STORE, changed)
     if deleted:
         connection.executemany(_DELETE, deleted)
 
 
-def forget(session: Session, prefix: str, tasks: Collection[str]) -> None:
-    """Delete the rows of these tasks, so that the next worker that joins reads all their jobs again."""
-    if tasks:
-        lock(session, prefix)
-        store(session.connection, prefix, read(session.connection, prefix), {task: {} for task in tasks})
-
-
 def forget_queues(session: Session, prefix: str, pairs: Collection[tuple[str, str]]) -> None:
-    """Do as `forget` for one queue of each task. The passes of its other queues go on."""
+    """Have the next worker that joins read the jobs of each task in its queue again. Other passes go on."""
     if pairs:
         lock(session, prefix)
-        session.connection.executemany(_STORE, [(_place(prefix, queue), task, *_UNKNOWN) for task, queue in pairs])
+        session.connection.executemany(_STORE, [(prefix, queue, task, *_UNKNOWN) for task, queue in pairs])
 
 
 def leave_out(connection: Connection, prefix: str, pairs: Iterable[tuple[str, str]]) -> None:
     """Record that the common row of each task does not stand for the queue, which will need a pass of its own."""
-    if rows := [(_place(prefix, queue), task, *_UNKNOWN) for task, queue in pairs]:
+    if rows := [(prefix, queue, task, *_UNKNOWN) for task, queue in pairs]:
         connection.executemany(_ADD, rows)
 
 
@@ -187,7 +176,7 @@ def advance(connection: Connection, prefix: str, shares: Iterable[Share], positi
         for queue in share.unfinished or share.rows:
             by_queue[queue].append(share.name)
     for queue, tasks in by_queue.items():
-        connection.execute(_ADVANCE, (_place(prefix, queue), json.dumps(tasks), position))
+        connection.execute(_ADVANCE, (prefix, queue, json.dumps(tasks), position))
 
 
 def end(
@@ -236,7 +225,3 @@ def _ordering(task: TaskEntry) -> str:
     if task.debounce:
         return task.selection.unique
     return task.selection.limit if task.is_ordered else ""
-
-
-def _place(prefix: str, queue: str) -> str:
-    return f"{prefix}#{queue}" if queue else prefix

@@ -12,11 +12,10 @@ from contextlib import nullcontext, suppress
 import msgspec
 
 from dibs.brokers import schedules
+from dibs.brokers.sql import registrations
 from dibs.brokers.sql.engine import WorkerSession
-from dibs.brokers.sql.known_registrations import KnownRegistrations
 from dibs.brokers.sql.schedules.schedule_table import ScheduleTable, lock_name
 from dibs.brokers.sql.transitions import Transaction, transaction
-from dibs.brokers.sql.workers import COLUMNS
 from dibs.brokers.tables import queries, tags
 from dibs.errors import BrokerBusy, BrokerError
 from dibs.ledger.job_info import JobInfo
@@ -40,18 +39,13 @@ _BUSY = 0.05
 #: About this many workers read the list of workers in each poll. One is enough to store what a change means.
 _READERS = 8
 
-JOIN = "UPDATE dibs_workers SET schedules_namespace = ?, schedules = ? WHERE id = ?"
-# A worker's registration for the schedules never changes, so it needs no revision.
-_REGISTRATIONS = f"""
-SELECT CASE WHEN id NOT IN (SELECT value FROM json_each(?2)) THEN schedules END, 0, {COLUMNS}
-FROM dibs_workers WHERE schedules_namespace = ?1 ORDER BY id
-"""  # noqa: S608
 # Served by dibs_schedules_wake and dibs_schedules_rewind. The last id also reveals a worker that came and went.
 PEEK = """
 SELECT (SELECT min(wake) FROM dibs_schedules WHERE namespace = ?1),
        (SELECT max(rewind) FROM dibs_schedules WHERE namespace = ?1),
        CASE WHEN ?2 = 1 AND EXISTS (SELECT 1 FROM dibs_schedules WHERE namespace = ?1) THEN
-           (SELECT group_concat(id || ':' || (schedules_namespace IS ?1)) FROM dibs_workers)
+           (SELECT group_concat(id || ':' || (namespace IS ?1 AND schedules NOTNULL))
+            FROM dibs_workers LEFT JOIN dibs_catalogs ON worker = id)
            || '/' || (SELECT seq FROM sqlite_sequence WHERE name = 'dibs_workers') END
 """
 # Both are served by the index of the ids.
@@ -73,7 +67,8 @@ class SqlScheduler:
         self._worker = session.id
         self._prefix = prefix
         self._has_joined = False
-        self._known = KnownRegistrations(_REGISTRATIONS, Registration)
+        # A worker's schedules never change, so they need no revision.
+        self._known = registrations.KnownRegistrations("schedules IS NOT NULL", revision="0", schedules="schedules")
         self._registrations: list[Registration] = []
         #: The ids of the workers that the declared schedules were last compared with.
         self._worker_ids: str | None = None
@@ -105,7 +100,7 @@ class SqlScheduler:
         """Withdraw the worker's declarations. If that fails, they end with the consumer."""
         if self._has_joined and self._registration.declared:
             with suppress(BrokerError), self._session.write():
-                self._connection.execute(JOIN, (None, None, self._worker))
+                registrations.leave_schedules(self._connection, self._worker)
         self._has_joined = False
 
     def _peek(self, *, reads_workers: bool = True) -> tuple[float, str | None]:
@@ -156,7 +151,7 @@ class SqlScheduler:
             if not self._jobs.try_lock(self._connection, lock_name(self._prefix)):
                 return False
             if not self._has_joined:
-                self._connection.execute(JOIN, (self._prefix, msgspec.json.encode(self._registration), self._worker))
+                registrations.join_schedules(self._connection, self._prefix, self._worker, self._registration)
             table, now, (_, worker_ids) = (
                 ScheduleTable(self._connection, self._prefix),
                 self._jobs.now(),

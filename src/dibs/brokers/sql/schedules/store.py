@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
-
+from dibs.brokers.sql import registrations
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.schedules.schedule_table import ScheduleTable, lock_name
 from dibs.schedules.changes import Change, apply
 from dibs.schedules.records import Record
 from dibs.schedules.registrations import Registration
-
-_REGISTRATIONS = "SELECT schedules FROM dibs_workers WHERE schedules_namespace = ? ORDER BY id"
 
 
 class SqlSchedules:
@@ -32,8 +29,7 @@ class SqlSchedules:
     @repeatable
     def members(self) -> list[Registration]:
         with self._engine.snapshot() as connection:
-            found = connection.execute(_REGISTRATIONS, (self._prefix,)).fetchall()
-        return [msgspec.json.decode(data, type=Registration) for (data,) in found]
+            return registrations.read_scheduling(connection, self._prefix)
 
     @at_most_once
     def change(self, changes: Sequence[Change]) -> None:

@@ -97,7 +97,7 @@ class SqliteDepths:
 
 
 def count_waiting(connection: sqlite3.Connection, queue: str) -> Iterator[int]:
-    """Yield partial counts of a queue's ready jobs: first those stored as delayed or parked, then the others in slices."""
+    """Yield partial counts of a queue's ready jobs: first the delayed and parked ones, then the others in slices."""
     yield connection.execute(_COUNT_DUE, {"queue": queue, "now": now_ms()}).fetchone()[0]
     wanted = {"queue": queue, "priority": _MOST, "seq": _LEAST, "limit": _SLICE}
     while (priority := connection.execute(_NEXT_PRIORITY, wanted).fetchone()[0]) is not None:

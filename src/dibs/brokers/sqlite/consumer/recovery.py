@@ -46,7 +46,7 @@ _CHECK_SOON, _HURRY = 0.02, 1.0
 #: How many workers watch each one.
 _NEIGHBOURS = 2
 
-_SET_LOCK = "UPDATE dibs_workers SET lock = ? WHERE id = ?"
+_SET_LOCK = "UPDATE dibs_workers SET liveness = ? WHERE id = ?"
 _IS_LISTED = "SELECT 1 FROM dibs_workers WHERE id = ? AND started = ?"
 # Served by dibs_running. Receipts below the first worker's belong to `dibs move`.
 _UNREGISTERED = f"""

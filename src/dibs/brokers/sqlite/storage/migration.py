@@ -4,7 +4,7 @@ Each of those releases added tables and columns, so a file can lack any later on
 the file with a newer one, and left those tables behind when it changed a job.
 
 The file is copied first. The migration runs in the caller's write transaction, so other processes see either the old
-tables or the new ones, and a crash leaves the old ones. Every step also works if it has run before.
+tables or the new ones, and a crash leaves the old ones.
 """
 # ruff: noqa: S608 -- built from constants
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from contextlib import closing, suppress
-from itertools import batched
+from itertools import batched, starmap
 from pathlib import Path
 
 from dibs.brokers.sql import workers
@@ -22,9 +22,9 @@ from dibs.brokers.sql.gate.order_table import IS_UNFINISHED
 from dibs.brokers.sql.transitions import Transaction
 from dibs.brokers.sqlite import liveness
 from dibs.brokers.sqlite.tables.job_table import JOBS
-from dibs.brokers.tables import schema
-from dibs.brokers.tables.migration import RENAMED_COLUMNS
-from dibs.brokers.tables.states import DEAD, IS_PARKED, PARKED, RUNNING
+from dibs.brokers.tables import migration, schema
+from dibs.brokers.tables.migration import RENAMED_COLUMNS, RENAMED_TABLES
+from dibs.brokers.tables.states import DEAD, DELAYED, PARKED, READY
 from dibs.brokers.tables.versions import OLDER_WORKERS, describe_migration
 from dibs.errors import StoreUnusable
 from dibs.model.keys import KEYS
@@ -34,29 +34,40 @@ _COLUMNS = "SELECT name FROM pragma_table_info(?)"
 #: Each with its table and its type.
 _ADDED_COLUMNS = (
     ("dibs_meta", "oldest", "INTEGER NOT NULL DEFAULT 0"),
-    ("dibs_workers", "schedules_namespace", "TEXT"),
-    ("dibs_workers", "schedules", "BLOB"),
+    ("dibs_jobs", "error_group", "TEXT"),
     ("dibs_waiting", "fair", "TEXT"),
     ("dibs_waiting", "turn", "INTEGER"),
 )
+#: The tables that are created again, each with its earlier name.
+_REBUILT = {table: table for table, *_ in RENAMED_COLUMNS} | {"dibs_passes": "dibs_passes"}
+_REBUILT |= {new: old for old, new in RENAMED_TABLES}
+_DROPPED_INDEXES = "dibs_journal_first", "dibs_delayed", "dibs_dead"
+_OLD_WORKERS = "SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers ORDER BY id"
+_TAKE_GROUPS = f"""
+UPDATE dibs_jobs SET error_group = found.error_group FROM dibs_letters AS found
+WHERE seq = letter AND ended = died AND state = {DEAD}
+"""
 
 #: The jobs that are repaired together.
 _BATCH = 1000
-_DELETE_ORPHANS = tuple(
-    f"DELETE FROM {table} WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job)"
-    for table in ("dibs_tags", "dibs_merges", "dibs_journal")
+_DELETE_ORPHANS = (
+    *(
+        f"DELETE FROM {table} WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE id = job)"
+        for table in ("dibs_tags", "dibs_merges")
+    ),
+    migration.DELETE_VOID_JOURNALS.format("dibs_jobs"),
 )
 #: The jobs with keys that an older release has made ready, or has moved here.
 _UNPARKED = f"""
-SELECT id FROM dibs_jobs WHERE state < {RUNNING} AND CASE
-    WHEN {IS_PARKED} THEN NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE place = seq AND of_queue = queue)
-    ELSE ifnull(due, 0) < {PARKED} AND instr(headers, '"{KEYS}"') END
+SELECT id FROM dibs_jobs WHERE +state IN ({PARKED}, {READY}, {DELAYED}) AND CASE
+    WHEN state = {PARKED} THEN NOT EXISTS (SELECT 1 FROM dibs_waiting WHERE place = seq AND of_queue = queue)
+    ELSE instr(headers, '"{KEYS}"') END
 ORDER BY seq
 """
 _ENDED_IN_ORDER = f"SELECT job FROM dibs_order WHERE NOT EXISTS (SELECT 1 FROM dibs_jobs WHERE {IS_UNFINISHED})"
 #: The members of unfinished flows that have ended without their step, or whose dead letter was replayed or dropped.
 _OUTDATED_MEMBERS = f"""
-SELECT job FROM dibs_flows CROSS JOIN dibs_steps AS step USING (flow)
+SELECT job FROM dibs_flows CROSS JOIN dibs_members AS step USING (flow)
 WHERE (unfinished > 0 OR stalled > 0) AND flow NOT IN (SELECT flow FROM dibs_cancel_backlog) AND CASE
     WHEN step.state IN ('done', 'cancelled', 'skipped') THEN false
     WHEN step.state = 'pending' AND needed_cancelled > 0 THEN false  -- the end of its last input cancels it
@@ -95,7 +106,7 @@ def copy_of(path: Path, version: int) -> Path:
 
 def _refuse_workers(connection: sqlite3.Connection, path: Path) -> None:
     alive, unknown = [], []
-    for worker in workers.read_all(connection):
+    for worker in starmap(workers.Worker, connection.execute(_OLD_WORKERS).fetchall()):
         with liveness.examine(path.with_name(f"{path.name}-run"), worker) as found:
             if found is liveness.Liveness.ALIVE:
                 alive.append(worker)
@@ -135,25 +146,57 @@ def _keep_copy(reader: sqlite3.Connection, path: Path, copy: Path) -> None:
 
 
 def _change_tables(connection: sqlite3.Connection) -> None:
-    def columns(table: str) -> list[str]:
-        return [name for (name,) in connection.execute(_COLUMNS, (table,))]
-
-    for table, column, kind in _ADDED_COLUMNS:
-        if (found := columns(table)) and column not in found:
-            connection.execute(f"ALTER TABLE {table} ADD COLUMN {column} {kind}")
     current = schema.objects()
-    for table, old, _ in RENAMED_COLUMNS:
-        if old in columns(table):  # ALTER TABLE RENAME would fail on a view that needs the application's extensions
-            connection.execute(f"CREATE TABLE dibs_migrating AS SELECT * FROM {table}")
-            connection.execute(f"DROP TABLE {table}")
-            connection.execute(current[table])
-            connection.execute(f"INSERT INTO {table} SELECT * FROM dibs_migrating")
-            connection.execute("DROP TABLE dibs_migrating")
-    connection.execute("DROP INDEX IF EXISTS dibs_journal_first")
+    for table, column, kind in _ADDED_COLUMNS:
+        if (found := _columns(connection, table)) and column not in found:
+            connection.execute(f"ALTER TABLE {table} ADD COLUMN {column} {kind}")
+    for index in _DROPPED_INDEXES:
+        connection.execute(f"DROP INDEX IF EXISTS {index}")
+    starts = connection.execute("SELECT name, seq FROM sqlite_sequence WHERE name = 'dibs_workers'").fetchall()
+    for table, old in _REBUILT.items():
+        _rebuild(connection, old, table, current[table])
+    connection.execute("DELETE FROM sqlite_sequence WHERE name = 'dibs_workers'")
+    connection.executemany("INSERT INTO sqlite_sequence VALUES (?, ?)", starts)  # no worker's id may return
+    _change_rows(connection)
     present = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema")}
     for name, statement in current.items():
         if name not in present:
             connection.execute(statement)
+
+
+def _columns(connection: sqlite3.Connection, table: str) -> list[str]:
+    return [name for (name,) in connection.execute(_COLUMNS, (table,))]
+
+
+def _rebuild(connection: sqlite3.Connection, old: str, table: str, creation: str) -> None:
+    """Create a table with the rows of an old one, if that exists.
+
+    ALTER TABLE RENAME would fail on a view that needs the application's extensions.
+    """
+    if not (columns := _columns(connection, old)):
+        connection.execute(creation.replace("TABLE", "TABLE IF NOT EXISTS", 1))
+        return
+    connection.execute(f"CREATE TABLE dibs_migrating AS SELECT * FROM {old}")
+    connection.execute(f"DROP TABLE {old}")
+    connection.execute(creation)
+    renamed = {before: after for name, before, after in RENAMED_COLUMNS if name == table}
+    kept = {name: new for name in columns if (new := renamed.get(name, name)) in _columns(connection, table)}
+    targets, sources = ", ".join(kept.values()), ", ".join(kept)
+    connection.execute(f"INSERT INTO {table} ({targets}) SELECT {sources} FROM dibs_migrating ORDER BY rowid")
+    connection.execute("DROP TABLE dibs_migrating")
+
+
+def _change_rows(connection: sqlite3.Connection) -> None:
+    connection.execute(migration.NAME_STATES.format("dibs_jobs"))
+    for statement in migration.SPLIT_PASSES:
+        connection.execute(statement.format("instr"))
+    for twin, merge in (
+        ("dibs_terms", f"REPLACE INTO dibs_limits {migration.MERGED_LIMITS}"),
+        ("dibs_letters", _TAKE_GROUPS),
+    ):
+        if _columns(connection, twin):
+            connection.execute(merge)
+            connection.execute(f"DROP TABLE {twin}")
 
 
 def _repair_jobs(connection: sqlite3.Connection) -> None:

@@ -187,7 +187,7 @@ _UNPARK = "UPDATE dibs_jobs SET state = ?, due = ?, receipt = NULL WHERE seq = ?
 _REPLAY = f"""
 UPDATE dibs_jobs SET seq = (SELECT max(seq) + 1 FROM dibs_jobs), state = {READY}, expires = NULL, returns = 0,
        due = ?, attempt = 1, crashes = 0, suspect = 0, unknown_since = NULL, started = NULL, ended = NULL,
-       worker = NULL, error = NULL, reason = NULL, death_error = NULL
+       worker = NULL, error = NULL, reason = NULL, death_error = NULL, error_group = NULL
 WHERE seq = ? AND +id = ? AND +state = {DEAD}
 """
 _DROP = f"DELETE FROM dibs_jobs WHERE seq = ? AND +id = ? AND +state = {DEAD}"
@@ -368,11 +368,9 @@ class SqliteJobTable(fast_path.Inserts, JobTable):
 
     def replay(self, connection: Connection, places: Sequence[Place]) -> list[str]:
         now = now_ms()
-        pruning.forget_letters(connection, [seq for seq, _ in places])
         return [job_id for seq, job_id in places if connection.execute(_REPLAY, (now, seq, job_id)).rowcount]
 
     def drop(self, connection: Connection, places: Sequence[Place]) -> list[str]:
-        pruning.forget_letters(connection, [seq for seq, _ in places])
         return [job_id for seq, job_id in places if connection.execute(_DROP, (seq, job_id)).rowcount]
 
     def hold_for_move(self, connection: Connection, seqs: Sequence[int], mark: int) -> list[rows.MovingRow]:
@@ -382,9 +380,7 @@ class SqliteJobTable(fast_path.Inserts, JobTable):
         return dict(connection.execute(_RETURN_FROM_MOVE, (json.dumps(list(seqs)),)).fetchall())
 
     def delete_moved(self, connection: Connection, seqs: Sequence[int]) -> list[Removed]:
-        moved = list(starmap(Removed, connection.execute(_DELETE_MOVED, (json.dumps(seqs),)).fetchall()))
-        pruning.forget_letters(connection, [job.seq for job in moved])
-        return moved
+        return list(starmap(Removed, connection.execute(_DELETE_MOVED, (json.dumps(seqs),)).fetchall()))
 
     def has_forgettable(self, connection: Connection) -> bool:
         return pruning.has_forgettable(connection, now_ms())

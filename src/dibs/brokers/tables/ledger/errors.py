@@ -1,6 +1,7 @@
 """Reads the groups of errors in a range, from the counts of failures and from the dead letters that still exist.
 
-The letters complete the counts, which lack the deaths that an older version has recorded. Begins no transaction.
+The letters complete the counts, which lack the deaths of moved letters, and those from before dibs 0.3.0.
+Begins no transaction.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from typing import Any
 
 from dibs.brokers.tables import queries, tags
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import FITS, HEADERS, IN_SCOPE, LETTER_GROUP
+from dibs.brokers.tables.queries import FITS, HEADERS, IN_SCOPE
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PARKED, PENDING, READY, RUNNING, STALLED
 from dibs.ledger.job_info import STATUSES, JobCounts, JobSelection, Status
 from dibs.model.error_groups import kind_of
@@ -57,7 +57,7 @@ IN_QUEUES: Statements = {
 FITTING: Statements = {status: [_COUNT.format(FITS, part) for part in parts] for status, parts in _RANGES.items()}
 _CANDIDATE = f"""
 SELECT CASE WHEN {FITS} THEN
-    CASE WHEN state = {DEAD} AND :has_tags = 0 AND {LETTER_GROUP} = :error THEN '' ELSE id END
+    CASE WHEN state = {DEAD} AND :has_tags = 0 AND error_group = :error THEN '' ELSE id END
 END FROM dibs_jobs WHERE {{}} LIMIT :most
 """
 #: Each returns a row for each job: its id if it must be checked, '' if it is selected, and NULL if it is not.

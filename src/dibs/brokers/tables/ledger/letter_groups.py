@@ -1,8 +1,7 @@
-"""The group of each dead letter (`dibs_letters`), so that letters are counted and selected without their errors.
+"""Counts and selects dead letters by their column `error_group`, without reading their errors.
 
-The table is only a shortcut. A letter that an older version or a move has stored has no row, and its group is
-computed from its error. A row counts only while its time is that of the job's death. Begins no transaction.
-PostgreSQL keeps the group in the job's own row, and replaces these statements.
+The column is only a shortcut. A letter that a move or dibs 0.2.0 or earlier has stored lacks it, and its group is
+computed from its error. Begins no transaction.
 """
 
 from __future__ import annotations
@@ -14,36 +13,32 @@ from typing import NamedTuple
 import msgspec
 
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.queries import LETTER_ERROR, LETTER_GROUP
+from dibs.brokers.tables.queries import LETTER_ERROR
 from dibs.brokers.tables.states import DEAD
 from dibs.model.error_groups import ErrorKind, LetterGroup, kind_of
 from dibs.model.selection import Selection
 
-#: The letters without a row that one statement reads.
+#: The letters without a group that one statement reads.
 _AT_ONCE = 1000
 #: Beyond every time and `seq`.
 _END = 2**63 - 1
 
-ADD = """
-INSERT INTO dibs_letters (letter, died, error_group) VALUES (?, ?, ?)
-ON CONFLICT (letter) DO UPDATE SET died = excluded.died, error_group = excluded.error_group
-"""
-JOIN_GROUPS = "LEFT JOIN dibs_letters ON letter = seq AND died = ended"
+# Served by the primary key.
+ADD = "UPDATE dibs_jobs SET error_group = ?2 WHERE seq = ?1"
 # These three are served by dibs_dead.
 _IN_RANGE = "FILTER (WHERE ended >= :since AND ended < :before)"
 COUNTS = f"""
 SELECT error_group, count(*), min(ended), max(ended), count(*) {_IN_RANGE}, min(ended) {_IN_RANGE},
        max(ended) {_IN_RANGE}
-FROM dibs_jobs {JOIN_GROUPS}
-WHERE state = {DEAD} AND queue = :queue GROUP BY error_group
+FROM dibs_jobs WHERE state = {DEAD} AND queue = :queue GROUP BY error_group
 """  # noqa: S608 -- of constants
 _LETTER = f"SELECT ended, seq, id, task, coalesce(reason, ''), {LETTER_ERROR} FROM dibs_jobs"  # noqa: S608
-WITHOUT_ROW = f"""
+WITHOUT_GROUP = f"""
 {_LETTER} WHERE state = {DEAD} AND queue = :queue AND (ended, seq) > (:ended, :seq) AND ended <= :last
-AND {LETTER_GROUP} IS NULL ORDER BY ended, seq LIMIT :limit
+AND error_group IS NULL ORDER BY ended, seq LIMIT :limit
 """
 LAST_AT_TIMES = f"""
-SELECT {LETTER_GROUP}, ended, max(seq) FROM dibs_jobs
+SELECT error_group, ended, max(seq) FROM dibs_jobs
 WHERE state = {DEAD} AND queue = ? AND ended IN (SELECT value FROM json_each(?)) GROUP BY 1, 2
 """  # noqa: S608
 # Served by the primary key.
@@ -71,14 +66,14 @@ class Letters(msgspec.Struct, gc=False):
     count: int
     oldest: int
     newest: int
-    #: How many of those have no row, so that no worker has counted their deaths.
+    #: How many of those have no stored group, so that no worker has counted their deaths.
     uncounted: int = 0
     #: The newest in the range, if it has been read.
     example: Example | None = None
 
 
-def add(connection: Connection, letters: Iterable[tuple[int, int, str]]) -> None:
-    """Store each letter's `seq`, time of death and group."""
+def add(connection: Connection, letters: Iterable[tuple[int, str]]) -> None:
+    """Store each letter's `seq` and group."""
     connection.executemany(ADD, letters)
 
 
@@ -95,7 +90,7 @@ def count(connection: Connection, queues: Collection[str], since: int, before: i
             if group is not None
         }
         for first, last in [(row[2], row[3]) for row in rows if row[0] is None and row[2] is not None]:
-            for died, example in _without_row(connection, queue, first, last):
+            for died, example in _without_group(connection, queue, first, last):
                 group = example.kind.id
                 letters = groups.get(group) or groups.setdefault(group, Letters(group, queue, 0, died, 0, 0, 0))
                 _include(letters, died, example, is_in_range=since <= died < before)
@@ -130,11 +125,11 @@ def summarize(connection: Connection, queue: str, selection: Selection) -> list[
     ]
 
 
-def _without_row(connection: Connection, queue: str, first: int, last: int) -> Iterator[tuple[int, Example]]:
-    """Yield the letters without a row that died from `first` to `last`, oldest first, each after its time."""
+def _without_group(connection: Connection, queue: str, first: int, last: int) -> Iterator[tuple[int, Example]]:
+    """Yield the letters without a group that died from `first` to `last`, oldest first, each after its time."""
     window = {"queue": queue, "ended": first, "seq": -1, "last": last, "limit": _AT_ONCE}
     while True:
-        rows = connection.execute(WITHOUT_ROW, window).fetchall()
+        rows = connection.execute(WITHOUT_GROUP, window).fetchall()
         for died, _, job, task, reason, error in rows:
             if reason != "dependency":  # in RabbitMQ's index, a stalled job has the state of a dead letter
                 yield died, _to_example(job, task, reason, error)

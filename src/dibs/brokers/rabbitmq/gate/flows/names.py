@@ -25,8 +25,8 @@ _SUFFIX = re.compile(r"\t[0-9a-f]{12}")
 _DIGEST_BYTES = 6
 # Served by the primary key.
 _NAMES = """
-SELECT job FROM json_each(?) CROSS JOIN dibs_steps WHERE job > value || char(9) AND job < value || char(10)
-ORDER BY dibs_steps.rowid
+SELECT job FROM json_each(?) CROSS JOIN dibs_members WHERE job > value || char(9) AND job < value || char(10)
+ORDER BY dibs_members.rowid
 """
 
 

@@ -86,7 +86,9 @@ _LOAD = f"SELECT id, seq, {', '.join(COLUMNS)} FROM dibs_jobs WHERE id IN (SELEC
 _LOAD_BESIDE = "SELECT id, gone, data FROM dibs_index_beside WHERE id IN (SELECT value FROM json_each(?))"
 _INSERT = schema.insert_into("dibs_jobs", ("id", "suspect", *COLUMNS))
 # Without the id: SQLite would rewrite its index.
-_UPDATE = f"UPDATE dibs_jobs SET {', '.join(f'{name} = ?' for name in COLUMNS)} WHERE seq = ?"  # noqa: S608
+_UPDATE = f"""
+UPDATE dibs_jobs SET {", ".join(f"{name} = ?" for name in COLUMNS)}, error_group = NULL WHERE seq = ?
+"""  # noqa: S608
 _DELETE = "DELETE FROM dibs_jobs WHERE seq = ?"
 _PUT_BESIDE = "INSERT OR REPLACE INTO dibs_index_beside (id, gone, data) VALUES (?, ?, ?)"
 _DELETE_BESIDE = "DELETE FROM dibs_index_beside WHERE id = ?"
@@ -369,7 +371,7 @@ class Index:
         many(_DELETE, deleted)
         many(_UPDATE, updated)
         many(_INSERT, inserted)
-        statistics.group_letters(self._connection, jobs, [seq for (seq,) in deleted])
+        statistics.group_letters(self._connection, jobs)
         if beside or no_longer_rare:
             many(_PUT_BESIDE, beside)
             many(_DELETE_BESIDE, no_longer_rare)

@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
 from dibs.brokers.rabbitmq.ledger.entries import Interrupted, Settled
 from dibs.brokers.rabbitmq.ledger.history.job import JobHistory
-from dibs.brokers.tables import pruning
 from dibs.brokers.tables.ledger import error_counts, letter_groups, queue_stats, task_sums
 from dibs.brokers.tables.ledger.error_counts import Failed
 from dibs.brokers.tables.states import DEAD
@@ -94,15 +93,12 @@ def count_failures(connection: sqlite3.Connection, ended: Iterable[tuple[Settled
         error_counts.add(connection, failures, prefix="", now=now)
 
 
-def group_letters(connection: sqlite3.Connection, jobs: Iterable[JobHistory], deleted: Collection[int]) -> None:
-    """Complete a write of these jobs, which has also deleted the rows with the `seq` in `deleted`."""
-    pruning.forget_letters(connection, deleted)
+def group_letters(connection: sqlite3.Connection, jobs: Iterable[JobHistory]) -> None:
+    """Complete a write of these jobs."""
     dead = {job.id: job for job in jobs if job.outcomes.state == DEAD and job.outcomes.reason != "dependency"}
     if dead:
         seqs = connection.execute(_SEQS, (json.dumps(list(dead)),)).fetchall()
-        letter_groups.add(
-            connection, [(seq, dead[job_id].outcomes.ended or 0, _group_of(dead[job_id])) for job_id, seq in seqs]
-        )
+        letter_groups.add(connection, [(seq, _group_of(dead[job_id])) for job_id, seq in seqs])
 
 
 def _group_of(job: JobHistory) -> str:

@@ -11,6 +11,7 @@ DECLARE
     headers jsonb := coalesce(nullif(options->'headers', 'null'), '{}');
     body bytea := convert_to('{"args":[],"kwargs":' || arguments::text || '}', 'UTF8');
     entry jsonb;
+    its_profile text;
     limits jsonb;
     keys jsonb;
     queue text;
@@ -32,7 +33,8 @@ BEGIN
         PERFORM dibs_check_options(options);
     END IF;
 
-    SELECT known.entry INTO entry FROM dibs_tasks AS known WHERE known.namespace = prefix AND known.name = task;
+    SELECT known.entry, known.profile INTO entry, its_profile FROM dibs_tasks AS known
+    WHERE known.namespace = prefix AND known.name = task;
     IF NOT FOUND THEN
         entry := '{}';
         PERFORM dibs_check_name('task', task), dibs_warn_first(format(
@@ -40,14 +42,17 @@ BEGIN
             'namespace, or start a worker.', to_json(task)));
     END IF;
     queue := coalesce(options->>'queue', entry->>'queue', 'default');
-    IF entry ? 'named_queues' THEN  -- the task has a limit; see consumer/task_rows.py
-        SELECT known.entry INTO limits FROM dibs_tasks AS known
-        WHERE known.namespace = prefix || '#' || queue AND known.name = task;
+    IF entry ? 'limit_parts' AND its_profile IS NOT NULL THEN  -- see consumer/task_rows.py
+        SELECT own.entry INTO limits FROM dibs_profile_queues AS consumed, LATERAL (
+            SELECT known.entry FROM dibs_profile_tasks AS known
+            WHERE known.profile = consumed.profile AND known.name = task LIMIT 1) AS own
+        WHERE consumed.namespace = prefix AND consumed.name = queue AND consumed.started IS NOT NULL
+        ORDER BY consumed.started DESC LIMIT 1;
         IF FOUND THEN
             entry := ((entry - 'limit_parts' - 'is_ordered') #- '{selection,limit}') || limits;
-        ELSIF NOT EXISTS (  -- as `family_of` in model/names.py
-            SELECT FROM jsonb_array_elements_text(entry->'named_queues') AS named
-            WHERE named = queue OR right(named, 1) = '*' AND starts_with(left(queue, -1), left(named, -1))
+        ELSIF queue <> entry->>'queue' AND NOT EXISTS (  -- as `family_of` in model/names.py
+            SELECT FROM dibs_profile_queues WHERE profile = its_profile
+            AND (name = queue OR right(name, 1) = '*' AND starts_with(left(queue, -1), left(name, -1)))
         ) THEN
             entry := (entry - 'limit_parts') #- '{selection,limit}';
             PERFORM dibs_warn(format(

@@ -1,13 +1,5 @@
 -- Fair turns. turn_table.py calls these functions. Producers only read here, so they never wait for each other.
 
-CREATE TABLE dibs_turns (
-    clock    bigint NOT NULL,  -- the highest turn that was started
-    shared   bigint NOT NULL,  -- the last turn of the gated jobs without `fair`
-    rank     integer NOT NULL,
-    of_queue text COLLATE "C" NOT NULL,
-    PRIMARY KEY (of_queue, rank)
-) WITH (vacuum_truncate = off);
-
 -- The fields of `Span` for each value, in order.
 CREATE FUNCTION dibs_spans(queues text[], ranks integer[], fairs text[])
 RETURNS TABLE (turn_now bigint, first_turn bigint, last_turn bigint) LANGUAGE plpgsql STABLE

@@ -1,32 +1,5 @@
 -- The workers, how they know that others are alive, and how they are woken. liveness.py has the rules.
 
--- Every worker that is not known to be dead. A claim locks its worker's row FOR KEY SHARE and a recovery FOR UPDATE,
--- so they exclude each other.
-CREATE TABLE dibs_workers (
-    id                  bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
-    slot                bigint NOT NULL,  -- negative if its claims can wait for a key
-    pid                 bigint NOT NULL,
-    started             bigint NOT NULL,
-    host                text NOT NULL,
-    boot                text NOT NULL,    -- random; a replica that lagged can give the same id to another worker
-    lock                text NOT NULL,    -- the seconds for which its lock may be free while it reconnects, or ''
-    queues              text NOT NULL,    -- JSON, with the namespace
-    schedules_namespace text COLLATE "C",
-    schedules           bytea
-) WITH (vacuum_truncate = off);
-
--- One row per worker. Unlogged, so a crash or a failover empties it.
-CREATE UNLOGGED TABLE dibs_sessions (
-    worker bigint NOT NULL,
-    beat   timestamptz NOT NULL,  -- its last heartbeat
-    steady timestamptz NOT NULL,  -- since when its heartbeats have been regular
-    lease  interval NOT NULL,
-    boot   timestamptz,           -- the start of the server to which it connected; NULL if it has not returned
-    lock   bigint,                -- the advisory lock of its connection; NULL behind a pooler
-    status bytea,                 -- JSON
-    PRIMARY KEY (worker, beat)    -- newest first, the first entry is the live one, however old a snapshot is
-) WITH (vacuum_truncate = off);
-
 -- No function takes or returns a table's own type, or `pg_restore --clean` of an older dump could not drop that table.
 CREATE TYPE dibs_heartbeat AS (
     worker bigint, beat timestamptz, steady timestamptz, lease interval, boot timestamptz, lock bigint, status bytea
@@ -106,8 +79,8 @@ DECLARE
     mine dibs_heartbeat := dibs_session(me);
     leases integer := CASE WHEN moment > mine.beat + mine.lease / 3 THEN NULL
                            WHEN moment > mine.steady + mine.lease THEN 1 WHEN is_new THEN 4 END;
-    ring NO SCROLL CURSOR FOR (SELECT id, lock FROM dibs_workers WHERE id > me ORDER BY id)
-                    UNION ALL (SELECT id, lock FROM dibs_workers WHERE id < me ORDER BY id);
+    ring NO SCROLL CURSOR FOR (SELECT id, liveness FROM dibs_workers WHERE id > me ORDER BY id)
+                    UNION ALL (SELECT id, liveness FROM dibs_workers WHERE id < me ORDER BY id);
     its dibs_heartbeat;
 BEGIN
     FOR other IN ring LOOP
@@ -119,7 +92,7 @@ BEGIN
             grace := '';
             RETURN NEXT;
         ELSIF judges_locks AND dibs_is_unlocked(its.boot, its.lock) THEN
-            grace := other.lock;
+            grace := other.liveness;
             RETURN NEXT;
         ELSIF its.boot = pg_postmaster_start_time() AND moment < its.beat + its.lease / 5
             AND (its.lock IS NOT NULL OR mine.lock IS NULL)

@@ -1,37 +1,5 @@
 -- Rates and pauses. tables/rate_table.py calls these functions, and brokers/rates.py has the formulas.
 
--- The keys that have recently started a job or were paused. A writer holds the key's lock; see dibs_await_keys.
-CREATE TABLE dibs_rates (
-    noted_at     bigint NOT NULL,
-    free_at_us   bigint NOT NULL,
-    paused_until bigint NOT NULL,
-    idle_at      bigint NOT NULL,
-    limit_key    text COLLATE "C" PRIMARY KEY,
-    paused_in    text COLLATE "C"  -- the namespace of the last pause
-) WITH (
-    vacuum_truncate = off, vacuum_index_cleanup = on, autovacuum_vacuum_cost_delay = 0,
-    autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 2000
-);
-CREATE INDEX dibs_rates_idle ON dibs_rates (idle_at);
-CREATE INDEX dibs_rates_paused ON dibs_rates (paused_until) WHERE paused_until > 0;
-
--- When to read a line that waits for a rate or a pause. Claims never wait for each other, so a line can have several.
-CREATE TABLE dibs_timers (
-    xid      xid8 NOT NULL DEFAULT pg_current_xact_id(),  -- the transaction that wrote this row last
-    wake     bigint NOT NULL,
-    since    bigint NOT NULL,                             -- when it was set
-    line     text COLLATE "C" NOT NULL,
-    of_queue text COLLATE "C" NOT NULL
-) WITH (
-    vacuum_truncate = off, vacuum_index_cleanup = on, autovacuum_vacuum_cost_delay = 0,
-    autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 2000
-);
-ALTER TABLE dibs_timers REPLICA IDENTITY FULL;
-CREATE INDEX dibs_timers_of ON dibs_timers (line);
-CREATE INDEX dibs_timers_wake ON dibs_timers (of_queue, wake);
-CREATE INDEX dibs_timers_since ON dibs_timers (of_queue, since);
-CREATE INDEX dibs_timers_news ON dibs_timers (of_queue, xid);
-
 CREATE TYPE dibs_rate AS (limit_key text, idle_at bigint, noted_at bigint, free_at_us bigint, paused_until bigint);
 
 CREATE FUNCTION dibs_read_rates(wanted text[]) RETURNS SETOF dibs_rate LANGUAGE plpgsql STABLE
@@ -51,7 +19,7 @@ BEGIN
     END LOOP;
 END $$;
 
--- Deletes the paces of these keys, and lets the timers of these lines run out.
+-- Deletes the rate states of these keys, and lets the timers of these lines run out.
 CREATE FUNCTION dibs_forget_rates(keys text[], lines text[]) RETURNS void LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off
 SET jit = off AS $$
@@ -69,7 +37,7 @@ BEGIN
     RETURN (SELECT true FROM dibs_rates WHERE idle_at <= moment ORDER BY idle_at DESC LIMIT 1) IS NOT NULL;
 END $$;
 
--- Deletes at most `most` idle paces, and returns their number. Timers need no pruning: a worker of their queue reads
+-- Deletes at most `most` idle rate states, and returns their number. Timers need no pruning: a worker of their queue reads
 -- them even if no job is parked, and deletes those of empty lines.
 CREATE FUNCTION dibs_prune_rates(moment bigint, most integer, OUT pruned integer) LANGUAGE plpgsql
 SET plan_cache_mode = force_generic_plan SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off

@@ -1,8 +1,4 @@
--- One row, which brokers/tables/versions.py explains. A dump without data leaves none, and then the default of
--- `version` counts for both. It has no key, because a subscriber of logical replication gets a second row.
-CREATE TABLE dibs_meta (version integer NOT NULL DEFAULT 2, oldest integer NOT NULL DEFAULT 2);
-ALTER TABLE dibs_meta REPLICA IDENTITY FULL;
-INSERT INTO dibs_meta DEFAULT VALUES;
+-- Which versions of dibs may use the schema, and which schema this is.
 
 -- Fails if a migration has shut out the code for this version. Its lock keeps a migration waiting until the commit.
 CREATE FUNCTION dibs_admit(own integer) RETURNS boolean LANGUAGE plpgsql SET jit = off AS $$

@@ -2,15 +2,6 @@
 -- Python does, and run with the caller's rights. tests/brokers/postgres/clients/test_sql_enqueue.py compares both.
 -- sql_enqueue.sql has the enqueue itself, and sql_calls.sql its keys and tags.
 
--- The options of each task, and its limits in each queue. consumer/task_rows.py writes and describes them.
-CREATE TABLE dibs_tasks (
-    started   bigint NOT NULL,            -- when that worker started
-    namespace text COLLATE "C" NOT NULL,  -- with its dot
-    name      text COLLATE "C" NOT NULL,
-    entry     jsonb NOT NULL,             -- a `TaskEntry`, which omits its defaults
-    PRIMARY KEY (namespace, name)
-) WITH (vacuum_truncate = off);
-
 CREATE FUNCTION dibs_refuse(cause text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     RAISE invalid_parameter_value USING MESSAGE = 'dibs_enqueue: ' || cause;

@@ -4,17 +4,6 @@
 -- behind the first, so one of the two sees the other's change. Producers take no lock. The keys share 256 locks.
 -- "coalesce(line, '')" keeps the planner from reading all of dibs_waiting_line.
 
--- The unfinished jobs of ordered keys.
-CREATE TABLE dibs_order (
-    position  bigint NOT NULL,  -- the job's first seq; below 0 if it has run
-    job       text COLLATE "C" PRIMARY KEY,
-    limit_key text COLLATE "C" NOT NULL
-) WITH (
-    vacuum_truncate = off, vacuum_index_cleanup = on, autovacuum_vacuum_cost_delay = 0,
-    autovacuum_vacuum_scale_factor = 0.01, autovacuum_vacuum_threshold = 2000
-);
-CREATE INDEX dibs_order_line ON dibs_order (limit_key, position);
-
 -- Lists jobs that a caller's transaction has stored. If that were left to a worker, later jobs could start first.
 CREATE FUNCTION dibs_arrive_in_order(keys text[], seqs bigint[], ids text[]) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN

@@ -1,4 +1,4 @@
--- Claims of parked jobs among many workers. sql/gate/crowding.py has the rules, and gate.sql the tables.
+-- Claims of parked jobs among many workers. sql/gate/crowding.py has the rules.
 
 -- The fields of `Woken` at `moment`. NULL if many timers have run out, because the claim then chooses how many to read.
 CREATE FUNCTION dibs_few_woken(q text, start bigint, moment bigint, of_key integer) RETURNS json
@@ -57,22 +57,20 @@ BEGIN
             <<offered>>
             FOR job, its_keys IN
                 SELECT (value -> 0)::bigint, value -> 1 FROM jsonb_array_elements(jobs)
-                WHERE (SELECT state FROM dibs_states WHERE seq = (value -> 0)::bigint) = 1
+                WHERE (SELECT state FROM dibs_states WHERE seq = (value -> 0)::bigint) = -1
             LOOP
                 CONTINUE WHEN its_keys ?| busy;  -- it would overtake a job of its key
                 FOR number IN 0..jsonb_array_length(its_keys) - 1 LOOP
                     CONTINUE WHEN pg_try_advisory_xact_lock('dibs_waiting'::regclass::integer, hashtext(its_keys ->> number) & 1023);
                     busy := busy || (its_keys ->> number);
                     IF may_wait IS NULL AND locked = '{}' THEN
-                        -- A transaction that has written has locks for which others may wait. A worker of an older
-                        -- version never waits, so it would never get a key for which others do.
-                        may_wait := patience > 0 AND pg_current_xact_id_if_assigned() IS NULL
-                            AND NOT EXISTS (SELECT FROM dibs_workers WHERE slot >= 0);
+                        -- A transaction that has written has locks for which others may wait.
+                        may_wait := patience > 0 AND pg_current_xact_id_if_assigned() IS NULL;
                         EXIT offered WHEN insists AND may_wait;
                     END IF;
                     CONTINUE offered;
                 END LOOP;
-                CONTINUE WHEN (SELECT state FROM dibs_states WHERE seq = job) IS DISTINCT FROM 1;  -- taken just now
+                CONTINUE WHEN (SELECT state FROM dibs_states WHERE seq = job) IS DISTINCT FROM -1;  -- taken just now
                 locked := locked || job;
                 EXIT WHEN cardinality(locked) = wanted;
             END LOOP;

@@ -1,5 +1,5 @@
 -- What a worker asks while its queues are empty. consumer/quiet_queues.py and consumer/doze.py have the rules.
--- transitions.sql explains the SET clauses.
+-- enqueueing.sql explains the SET clauses.
 
 -- Those of a worker's queues, apart from `skipped`, that may have got a ready, delayed or parked job since the snapshot
 -- `seen`. Without a valid snapshot, all that have such a job. NULL if the worker has no row.
