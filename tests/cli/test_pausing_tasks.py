@@ -4,8 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs import Backoff, Dibs, WorkerInfo
-from dibs.tools.doctor.pauses import report_ignoring
+from dibs import Backoff, Dibs
 
 
 def test_a_paused_task_is_shown_until_it_is_resumed(shell):
@@ -35,19 +34,6 @@ def test_a_pause_that_would_stop_nothing_is_refused(shell):
     assert "--for needs --task" in shell.refused("pause", "default", "--for", "1h")
     shell.ok("pause", "shop.mail")
     assert "Name the app with --app" in shell.refused("pause", "--task", "add")
-
-
-def test_only_old_workers_that_have_the_task_are_named():
-    def worker(name, version, tasks):
-        return WorkerInfo(
-            worker=name, host="", pid=1, version=version, app="", started=0, at=0, queues=[], slots=1, tasks=tasks
-        )
-
-    workers = [worker("old", "0.2.0", ["bill"]), worker("other", "0.2.0", []), worker("new", "0.3.0", ["bill"])]
-
-    (finding,) = report_ignoring(workers, ["bill"])
-
-    assert finding.what == "These workers are too old for paused tasks: old (0.2.0)."
 
 
 def test_retry_selects_by_the_group_of_the_last_error(shell):

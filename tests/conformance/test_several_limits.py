@@ -65,7 +65,7 @@ def test_a_waiting_job_pays_no_rate_and_a_start_pays_each(shop):
     assert shop.starts_nothing()
     assert waits_for(shop, waiting) == [("hourly", 'key="a"', "rate", None), ("tokens", "", "rate", 500)]
     report = shop.app.broker.gate.report()
-    assert (report.blocked, report.has_several_limits) == ({"default": 2}, True)
+    assert report.blocked == {"default": 2}
     assert [(each.name, each.keys, each.has_costs) for each in report.limits] == [
         ("hourly", 3, False),
         ("tokens", 1, True),

@@ -89,7 +89,7 @@ class LimitInfo(msgspec.Struct, frozen=True, kw_only=True):
     #: The queues and tasks of the jobs.
     queues: list[str]
     tasks: list[str]
-    #: The tasks among them with jobs that arrived without keys, from an older producer or another language.
+    #: The tasks among them with jobs that arrived without keys, from older code of the app or another language.
     late_tasks: list[str]
     #: When the oldest waiting job became due, in ms since 1970.
     waiting_since: int | None = None
@@ -128,8 +128,6 @@ class GateReport(msgspec.Struct, frozen=True, kw_only=True):
     is_full: bool = False
     #: The tasks that have jobs with `fair`. A job that only waits for its turn is not blocked: more workers start it.
     fair_tasks: list[str] = []
-    #: A job has more than one limit.
-    has_several_limits: bool = False
 
 
 class Blocker(msgspec.Struct, frozen=True, kw_only=True):
@@ -281,9 +279,8 @@ def make_report(
         ("limit", name): {} for name in (*declared, *overrides, *rates)
     }
     used: Counter[str] = Counter()
-    due, fair_tasks, has_several_limits = [], set(), False
+    due, fair_tasks = [], set()
     for group in groups:
-        has_several_limits |= bool(group.keys.more)
         for kind, name, key, part in _parts(group):
             by_name.setdefault((kind, name), {}).setdefault(key, []).append(part)
             if group.status == "running":
@@ -303,13 +300,7 @@ def make_report(
         _sum_up(kind, name, by_name[kind, name], *((limits, pauses[name]) if kind == "limit" else (_Limits(), [])))
         for kind, name in sorted(by_name)
     ]
-    return GateReport(
-        limits=infos,
-        blocked=blocked,
-        ready_since=ready_since,
-        fair_tasks=sorted(fair_tasks),
-        has_several_limits=has_several_limits,
-    )
+    return GateReport(limits=infos, blocked=blocked, ready_since=ready_since, fair_tasks=sorted(fair_tasks))
 
 
 def find_blockers(

@@ -56,8 +56,6 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     missing: frozenset[str] = frozenset()
     #: The queues that workers consume. On RabbitMQ, a leader of 0.4.0 also sends the jobs of other queues.
     queues: frozenset[str] = frozenset()
-    #: No worker is older than 0.5.0. On RabbitMQ, an older leader leaves it out.
-    all_know_costs: bool = False
 
 
 class Reconciler(Protocol):
@@ -225,7 +223,6 @@ class Precedence:
             elsewhere=self._find_elsewhere(own),
             missing=frozenset(() if catalog.is_complete else self._find_missing(own, waiting)),
             queues=frozenset(queue for _, queues in self.kinds for queue in queues),
-            all_know_costs=all(unpack_catalog(packed).knows_costs for packed, _ in self.kinds),
         )
 
     def _find_elsewhere(self, own: Registration) -> dict[str, frozenset[str]]:

@@ -80,7 +80,7 @@ def run(options: argparse.Namespace) -> int:
     elif not records and (options.start or options.end):
         print(f"List the actions of the last 30 days with: {command('audit', **broker)}", file=sys.stderr)
     elif not records:
-        print("Actions that changed no job, and those of dibs 0.2.0 or earlier, are not recorded.", file=sys.stderr)
+        print("Actions that changed no job are not recorded.", file=sys.stderr)
     return 0
 
 

@@ -77,8 +77,6 @@ findings on every broker:
   rate-lacks-burst    a high rate, or one of two, cannot catch up
   jobs-outdated       workers are still applying a changed task to its jobs
   flows-stalled       jobs cannot start because a job of their flow is dead
-  workers-too-old     workers lack schedules, unique jobs, limits, rates,
-                      order, fair turns, debouncing or flows, which are in use
   producers-too-old   unfinished jobs arrived without their key or limit
   versions-differ     workers run another version of dibs
   tasks-differ        workers of one queue seem to run two apps

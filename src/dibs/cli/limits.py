@@ -45,7 +45,7 @@ keys of each. "allowed" is the number of jobs that may run at a time per key.
 may cost. "paused until" is the end of a pause after Retry(pause_limit=True).
 Columns without a value are left out.
 
-Warnings name workers and producers that are too old for limits. On RabbitMQ,
+A warning names the tasks whose jobs arrive without their keys. On RabbitMQ,
 jobs are only counted while a worker runs.
 """
 EPILOG = """\
@@ -111,7 +111,7 @@ def list_limits(options: argparse.Namespace) -> int:
     with open_app(options) as app:
         report, location = _read(app), describe_broker(app)
         workers, gating = find_workers(app), state_of(app).gating
-        findings = list(check_gate(report, workers, gating))
+        findings = list(check_gate(report, workers))
         fanned_out = find_fanned_out(app.broker, (key for limit in report.limits for key in limit.busiest))
     if options.json:
         limits = [_as_json(limit) for limit in report.limits]

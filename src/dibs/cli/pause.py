@@ -128,8 +128,6 @@ def _declared_tasks(app: Dibs, workers: Iterable[WorkerInfo]) -> set[str]:
 
 
 def _pause_task(app: Dibs, options: argparse.Namespace) -> None:
-    from dibs.tools.doctor.pauses import report_ignoring  # noqa: PLC0415 -- loads the checks of the doctor
-
     workers = find_workers(app) or []
     task = _find_task(app, options.task, _declared_tasks(app, workers))
     app.control.pause_task(task, duration=options.duration)
@@ -137,8 +135,6 @@ def _pause_task(app: Dibs, options: argparse.Namespace) -> None:
     if options.duration is not None:
         end = f" until {clock_seconds(round((time.time() + options.duration) * 1000))}"
     tell(f"paused task {visible(task)}{end}")
-    for finding in report_ignoring(workers, [task]):
-        tell(visible(f"{finding.what} {finding.why}"))
     tell(f"To resume it: {command('resume', task=task, app=options.app or None, url=options.url)}")
 
 

@@ -118,10 +118,8 @@ def _remarks(report: TaskReport, options: argparse.Namespace) -> Iterator[str]:
         verb = "returned" if release.is_return else "started"
         yield f"Release {' '.join(visible(release.name).split())} {verb} at {clock(release.at).partition('.')[0]}."
     if report.missing:
-        yield (
-            f"At least {count(report.missing, 'run is', 'runs are')} missing. Workers of dibs 0.2.0 or earlier keep "
-            "no sums by task, and a killed worker loses those of its last seconds."
-        )
+        missing = count(report.missing, "run is", "runs are")
+        yield f"At least {missing} missing. A killed worker loses those of its last seconds."
 
 
 def _next_steps(report: TaskReport, shown: Range, options: argparse.Namespace) -> Iterator[str]:

@@ -28,13 +28,8 @@ class Gating(msgspec.Struct):
         return bool(self.limits or self.unique_tasks or self.has_fair_tasks)
 
     @property
-    def has_several_limits(self) -> bool:
-        """Whether any task has more than one limit."""
-        return any(len(names) > 1 for names in self.limits_by_task.values())
-
-    @property
     def extended_limits(self) -> dict[str, Declared]:
-        """The limits that a task uses with a cost, or with another limit. Workers before 0.5.0 know neither."""
+        """The limits that a task uses with a cost, or with another limit."""
         joint = {name for names in self.limits_by_task.values() if len(names) > 1 for name in names}
         return {name: terms for name, terms in self.limits.items() if name in joint or to_terms(terms).has_costs}
 

@@ -51,7 +51,7 @@ class TaskReport(msgspec.Struct, Value, frozen=True, kw_only=True):
     tasks: list[TaskStats]
     #: The release at the start of the range, if it is known, and each change within the range.
     releases: list[Release]
-    #: The runs in the range that `tasks` lacks, because their worker was too old or was killed.
+    #: The runs in the range that `tasks` lacks, because their worker was killed.
     missing: int = 0
 
     @property

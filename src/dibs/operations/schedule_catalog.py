@@ -16,7 +16,7 @@ from dibs.task import AnyTask
 def make_catalog(tasks: Iterable[AnyTask], queues: frozenset[str], *, is_complete: bool) -> Catalog:
     """Return the catalog of these tasks."""
     entries = {task.name: _describe(task) for task in tasks}
-    return Catalog(tasks=entries, queues=queues, is_complete=is_complete, knows_costs=True)
+    return Catalog(tasks=entries, queues=queues, is_complete=is_complete)
 
 
 def with_sql_parts(catalog: Catalog, tasks: Iterable[AnyTask]) -> Catalog:

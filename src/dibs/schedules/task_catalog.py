@@ -123,8 +123,6 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     queues: frozenset[str]
     #: False if `find_task` may load more.
     is_complete: bool
-    #: False for a worker before 0.5.0.
-    knows_costs: bool = False
 
 
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 
 from dibs.brokers.flows.contract import FlowSummary
-from dibs.version import VERSION
 from tests.conformance.flowing import Mill
 from tests.dashboard.scenes import snapshot
 from tests.support.waiting import TIMEOUT, until
@@ -39,10 +38,8 @@ def test_flows_that_no_worker_can_advance_are_reported(shared_world, monkeypatch
         until(lambda: app.broker.flows.summary().unread)
         seen = look(app.url, namespace=app.namespace)
 
-    workers = [replace(snapshot("old:1"), version="0.2.0"), replace(snapshot("new:1"), version=VERSION)]
     assert (before.troubles, before.flows.unread, seen.troubles) == ([], 0, [])
     assert found(seen)["flows-unread"].severity == "problem"
-    assert found(replace(seen, workers=workers))["workers-too-old"].what.endswith("flows: old:1 (0.2.0).")
     assert "flows-large" in found(replace(seen, flows=FlowSummary(unfinished_jobs=500_001)))
 
 

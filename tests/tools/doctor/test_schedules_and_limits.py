@@ -7,11 +7,9 @@ from msgspec.structs import replace
 
 from dibs import Dibs
 from dibs.brokers.gate import GatedGroup, GateReport, make_report
-from dibs.client.gating import Gating
 from dibs.model.diagnostics import Unreconciled
 from dibs.model.keys import Keys, Terms
 from dibs.tools.doctor.limits import check_gate
-from dibs.version import VERSION
 from tests.conformance.gated import Shop
 from tests.dashboard.scenes import snapshot
 from tests.support.limited_jobs import block
@@ -21,7 +19,6 @@ from tests.support.worlds import open_app
 from tests.tools.doctor.looking import found, look
 
 NEW = replace(snapshot("new:1"), queues=["default"])
-OLD = replace(snapshot("old:1"), version="0.1.0")
 
 
 def test_overdue_and_failing_schedules_are_named_in_one_finding_each(shared_world):
@@ -31,14 +28,13 @@ def test_overdue_and_failing_schedules_are_named_in_one_finding_each(shared_worl
 
         seen = look(app.url, namespace=app.namespace)
 
-    overdue, beside_workers = found(seen)["schedule-overdue"], found(replace(seen, workers=[OLD, NEW]))
+    overdue, beside_workers = found(seen)["schedule-overdue"], found(replace(seen, workers=[NEW]))
     assert overdue.what.startswith("31 schedules of queue 'mail' overdue since Wed 2020-01-01 03:00:00 CET: 'late', ")
     assert overdue.what.endswith(" and 21 more.")
     assert (overdue.severity, overdue.mend) == ("problem", "dibs worker module:app -q mail")
     assert found(seen)["schedule-failing"].mend == "dibs schedules show broken"
     assert found(seen)["schedule-asleep"].what == "1 schedule will not tick: 'shop.digest'."
     assert "logs" in beside_workers["schedule-overdue"].mend
-    assert beside_workers["workers-too-old"].what.endswith("schedules: old:1 (0.1.0).")
 
 
 def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(shared_world, monkeypatch):
@@ -62,12 +58,11 @@ def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(share
 @pytest.mark.parametrize(
     ("report", "workers", "expected"),
     [
-        (GateReport(limits=[]), [OLD], {}),
+        (GateReport(limits=[]), [], {}),
         (GateReport(limits=[], unread=5), [NEW], {}),
         (GateReport(limits=[], unread=5), None, {}),
-        (GateReport(limits=[], unread=5), [OLD], {"limits-unread": "warning", "workers-too-old": "problem"}),
+        (GateReport(limits=[], unread=5), [], {"limits-unread": "warning"}),
         (GateReport(limits=[], unread=5, is_full=True), [NEW], {"limits-full": "problem"}),
-        (make_report([], {"api": 2}, {}), [OLD, NEW], {"workers-too-old": "warning"}),
         (
             make_report([GatedGroup(Keys(limit="api", is_late=True), "sync", "default", "ready", "1")], {}, {}),
             [NEW],
@@ -75,50 +70,8 @@ def test_a_job_that_waits_for_its_limit_beside_an_idle_worker_is_not_stuck(share
         ),
     ],
 )
-def test_capacity_and_old_versions_are_reported_only_where_they_matter(report, workers, expected):
+def test_capacity_and_missing_keys_are_reported_only_where_they_matter(report, workers, expected):
     assert {each.name: each.severity for each in check_gate(report, workers)} == expected
-
-
-@pytest.mark.parametrize(
-    ("max_cost", "gating", "count"), [(1, None, 0), (5, None, 1), (1, Gating({"web": Terms(rate=5, max_cost=5)}), 1)]
-)
-def test_workers_of_0_4_are_too_old_only_for_costs(max_cost, gating, count):
-    job = GatedGroup(Keys(limit="api", rate=5, max_cost=max_cost), "sync", "default", "ready", "1")
-    workers = [replace(OLD, version="0.4.0"), replace(NEW, version=VERSION)]
-
-    findings = check_gate(make_report([job], {}, {}), workers, gating)
-
-    assert [each.what for each in findings] == ["These workers are too old for costs: old:1 (0.4.0)."] * count
-
-
-@pytest.mark.parametrize(("more", "names"), [((Keys(limit="web"),), ("api",)), ((), ("api", "web"))])
-def test_workers_of_0_4_are_too_old_for_several_limits(more, names):
-    report = make_report([GatedGroup(Keys(limit="api", more=more), "sync", "default", "ready", "1")], {}, {})
-
-    (finding,) = check_gate(
-        report, [replace(OLD, version="0.4.0")], Gating(limits_by_task={"sync": dict.fromkeys(names, frozenset())})
-    )
-
-    assert finding.what == "These workers are too old for several limits on a task: old:1 (0.4.0)."
-
-
-@pytest.mark.parametrize(
-    ("keys", "gating", "features"),
-    [
-        (Keys(limit="api"), None, None),
-        (Keys(limit="api", rate=5, is_ordered=True), None, "rates, order"),
-        (Keys(fair="a"), None, "fair turns"),
-        (Keys(unique="a", debounce=5), None, "debouncing"),
-        (Keys(limit="api"), Gating({"api": Terms(rate=5)}, has_fair_tasks=True), "rates, fair turns"),
-    ],
-)
-def test_workers_of_0_2_are_too_old_only_for_the_newer_options(keys, gating, features):
-    report = make_report([GatedGroup(keys, "sync", "default", "ready", "1")], {}, {})
-
-    findings = check_gate(report, [replace(OLD, version="0.2.0"), replace(NEW, version="0.3.0")], gating)
-
-    expected = [f"These workers are too old for {features}: old:1 (0.2.0)."] if features else []
-    assert [each.what for each in findings] == expected
 
 
 def test_a_job_that_waits_for_its_turn_is_not_stuck_and_a_rate_by_hand_is_noted(tmp_path, monkeypatch):

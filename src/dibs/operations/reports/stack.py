@@ -14,8 +14,6 @@ from dibs.ledger.stack import JobStack
 
 #: Seconds between two readings of the workers' statuses, and that a worker has for its answer.
 _PAUSE, _TIMEOUT = 0.1, 10.0
-#: The versions whose workers ignore the request.
-_TOO_OLD = ("0.1.", "0.2.")
 
 
 def read_stack(broker: Broker, job: JobInfo) -> JobStack:
@@ -26,12 +24,7 @@ def read_stack(broker: Broker, job: JobInfo) -> JobStack:
     if job.status != "running" and not (job.status == "ready" and _may_be_unlisted(broker, job)):
         return replace(unknown, note=f"The job is not running: it is {job.status}.")
     unknown = replace(unknown, worker=job.worker, started=job.started)
-    workers = broker.ledger.workers()
-    for worker in workers:
-        if worker.worker == job.worker and worker.version.startswith(_TOO_OLD):
-            note = f"Its worker runs dibs {worker.version}, which cannot report stacks. Upgrade the worker."
-            return replace(unknown, note=note)
-    earlier = _answers(workers, job.id)
+    earlier = _answers(broker.ledger.workers(), job.id)
     broker.ledger.ask_for_stack(job.id)
     deadline = time.monotonic() + _TIMEOUT
     while time.monotonic() < deadline:

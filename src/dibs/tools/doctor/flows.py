@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
-from dibs.tools.doctor.workers import report_too_old
 
 #: With more unfinished jobs, RabbitMQ's leader needs about a minute to take over.
 _MANY_JOBS = 500_000
@@ -33,9 +32,8 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
             name="flows-unread",
             severity="problem",
             what=f"No worker has read {count(flows.unread, 'message')} of flows.",
-            why="On RabbitMQ, one worker coordinates all flows, and none advances without it. A worker of dibs 0.2 "
-            "can hold that role, but does not read flows.",
-            mend=snapshot.worker_command() + "  # and stop the workers of dibs 0.2",
+            why="On RabbitMQ, one worker coordinates all flows, and none advances without it.",
+            mend=snapshot.worker_command(),
         )
     if snapshot.diagnostics.rabbitmq is not None and flows.unfinished_jobs > _MANY_JOBS:
         yield Finding(
@@ -45,6 +43,3 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
             why="One worker holds them all. If it stops, no flow advances until its successor has read them.",
             mend="add workers, or fan out in pages, so that fewer jobs are stored in advance",
         )
-    if flows.unfinished_flows or flows.unread:
-        why = "Flows can advance late or stand still beside them, and they cannot finish a job that fans out."
-        yield from report_too_old(snapshot.workers, "flows", why, needs="0.3")

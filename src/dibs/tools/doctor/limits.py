@@ -8,13 +8,11 @@ from collections.abc import Iterator, Sequence
 from dibs.brokers.gate import GateReport, LimitInfo
 from dibs.client.gating import Gating
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.model.keys import Terms, to_terms
 from dibs.text.rates import format_rate
 from dibs.text.spelling import list_names
 from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.several_limits import check_several_limits
 from dibs.tools.doctor.snapshot import DoctorSnapshot
-from dibs.tools.doctor.workers import is_too_old, report_too_old
 
 #: In ms. A start and its end take five round trips to PostgreSQL, so a shorter interval needs a burst.
 _SHORTEST_INTERVAL = 40
@@ -24,9 +22,7 @@ _BURST_LASTS = 100
 
 def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
     """Yield the findings, and a reminder of each limit that was set by hand."""
-    yield from check_gate(
-        snapshot.gate, snapshot.workers if snapshot.diagnostics.has_workers else None, snapshot.gating
-    )
+    yield from check_gate(snapshot.gate, snapshot.workers if snapshot.diagnostics.has_workers else None)
     yield from _check_unreconciled(snapshot)
     yield from check_several_limits(snapshot.gating or Gating())
     for limit in snapshot.gate.limits:
@@ -105,15 +101,12 @@ def _check_burst(snapshot: DoctorSnapshot, limit: LimitInfo) -> Iterator[Finding
         )
 
 
-def check_gate(
-    report: GateReport, workers: Sequence[WorkerInfo] | None, gating: Gating | None = None
-) -> Iterator[Finding]:
+def check_gate(report: GateReport, workers: Sequence[WorkerInfo] | None) -> Iterator[Finding]:
     """Yield the reasons why keys and limits may not work.
 
     Args:
         report: the gate's report.
         workers: None if they are unknown.
-        gating: the app's gated tasks, which the report may not show while they have no jobs.
     """
     if report.is_full:
         yield Finding(
@@ -125,44 +118,19 @@ def check_gate(
             "job can run twice.",
             mend="raise the busiest limit, add workers, or enqueue fewer of these jobs in advance",
         )
-    elif report.unread and workers is not None and all(map(is_too_old, workers)):
+    elif report.unread and workers is not None and not workers:
         yield Finding(
             name="limits-unread",
             severity="warning",
             what=f"No worker has read {count(report.unread, 'unique or limited job')}.",
             why="On RabbitMQ, only a worker can start, merge and count these jobs.",
-            mend="start a worker of dibs 0.2 or newer",
+            mend="start a worker",
         )
-    gating = gating or Gating()
-    if gating.has_several_limits or report.has_several_limits:
-        why = "They obey only the first limit of a task and count every job as 1, so limits can be exceeded."
-        yield from report_too_old(workers or (), "several limits on a task", why, needs="0.5")
-    elif gating.extended_limits or any(limit.has_costs for limit in report.limits):
-        why = "They count every job as 1 and forget what others have paid, so the rate can be exceeded."
-        yield from report_too_old(workers or (), "costs", why, needs="0.5")
-    elif features := _newer_features(report, gating):
-        why = "Version 0.2 ignores these options without an error, and 0.1 does not start such jobs."
-        yield from report_too_old(workers or (), features, why, needs="0.3")
-    elif gating.is_used or report.limits or report.unread:
-        why = "They start no unique or limited job, except those from older producers, whose keys they ignore."
-        yield from report_too_old(workers or (), "unique jobs and limits", why)
     if tasks := sorted({task for limit in report.limits for task in limit.late_tasks}):
         yield Finding(
             name="producers-too-old",
             severity="warning",
             what=f"Jobs of these tasks arrived without their key or limit: {list_names(tasks)}.",
             why="Their producer runs older code or another language. Workers apply the limits, but merge no calls.",
-            mend="deploy the current app with dibs 0.2 or newer wherever these tasks are enqueued",
+            mend="deploy the current app wherever these tasks are enqueued",
         )
-
-
-def _newer_features(report: GateReport, gating: Gating) -> str:
-    """Name the options in use that need version 0.3."""
-    limits: list[LimitInfo | Terms] = [*report.limits, *map(to_terms, gating.limits.values())]
-    uses = {
-        "rates": any(limit.rate for limit in limits),
-        "order": any(limit.is_ordered for limit in limits),
-        "fair turns": gating.has_fair_tasks or report.fair_tasks,
-        "debouncing": any(limit.is_debounced for limit in report.limits),
-    }
-    return ", ".join(name for name, is_used in uses.items() if is_used)

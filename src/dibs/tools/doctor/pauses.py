@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator
 
-from dibs.ledger.snapshot import WorkerInfo
 from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
-from dibs.tools.doctor.workers import report_too_old
 
 
 def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
@@ -22,11 +20,3 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
             why=f"Its jobs will not start until {end}.",
             mend=snapshot.command("resume", task=pause.task),
         )
-    if snapshot.pauses:
-        yield from report_ignoring(snapshot.workers, {pause.task for pause in snapshot.pauses})
-
-
-def report_ignoring(workers: Sequence[WorkerInfo], tasks: Collection[str]) -> Iterator[Finding]:
-    """Name the workers that may have one of these tasks, and are too old to see its pause."""
-    serving = [worker for worker in workers if worker.tasks is None or not set(worker.tasks).isdisjoint(tasks)]
-    yield from report_too_old(serving, "paused tasks", "They still run the jobs of a paused task.", needs="0.3")

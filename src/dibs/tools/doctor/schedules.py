@@ -13,7 +13,6 @@ from dibs.text.commands import command
 from dibs.text.spelling import list_names
 from dibs.tools.doctor.finding import Finding, count
 from dibs.tools.doctor.snapshot import DoctorSnapshot
-from dibs.tools.doctor.workers import is_too_old, report_too_old
 
 #: The most names in one suggested command.
 _MOST_REMOVED = 10
@@ -49,15 +48,13 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
             why=f"The error of {alike[0].name!r} is: {alike[0].error}",
             mend=_fix_failing(snapshot, kind, alike[0]),
         )
-    if enabled:
-        yield from report_too_old(snapshot.workers, "schedules", "They enqueue no ticks.")
 
 
 def _overdue(snapshot: DoctorSnapshot, queue: str, schedules: Sequence[ScheduleInfo]) -> Finding:
     _, since = min((to_ms(each.next_at), format_time(each.next_at, each)) for each in schedules if each.next_at)
     mend = _fix_idle(snapshot, schedules)
-    if all(map(is_too_old, snapshot.workers)):
-        why = "Ticks are only enqueued while a worker of dibs 0.2 or newer runs."
+    if not snapshot.workers:
+        why = "Ticks are only enqueued while a worker runs."
     elif any(each.is_asleep for each in schedules):
         why = "No worker both declares them and consumes their queue. Remove those that are obsolete."
     elif failing := next((each for each in schedules if each.error), None):

@@ -13,25 +13,6 @@ from dibs.tools.doctor.snapshot import DoctorSnapshot
 
 #: The most workers that a finding names.
 _NAMED = 3
-#: The beginnings of the versions before each one.
-_OLDER = {"0.2": ("0.1.",), "0.3": ("0.1.", "0.2."), "0.5": ("0.1.", "0.2.", "0.3.", "0.4.")}
-
-
-def is_too_old(worker: WorkerInfo, needs: str = "0.2") -> bool:
-    """Tell whether a worker is older than a version. 0.2 has schedules, unique jobs and limits."""
-    return worker.version.startswith(_OLDER[needs])
-
-
-def report_too_old(workers: Sequence[WorkerInfo], feature: str, why: str, *, needs: str = "0.2") -> Iterator[Finding]:
-    """Name those of these workers that are too old for a feature in use."""
-    if old := [f"{worker.worker} ({worker.version})" for worker in workers if is_too_old(worker, needs)]:
-        yield Finding(
-            name="workers-too-old",
-            severity="problem" if len(old) == len(workers) else "warning",
-            what=f"These workers are too old for {feature}: {list_names(old)}.",
-            why=why,
-            mend=f"install dibs {needs} or newer there, then restart these workers",
-        )
 
 
 def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
@@ -48,7 +29,7 @@ def check(snapshot: DoctorSnapshot) -> Iterator[Finding]:
             severity="warning",
             what=f"dibs is {snapshot.version} here, but a different version on {len(others)} of "
             f"{count(len(snapshot.workers), 'worker')}: {named}{' …' if len(others) > _NAMED else '.'}",
-            why="Older versions do not support all features of newer ones.",
+            why="Versions of dibs are not made to use one broker at the same time.",
             mend="install the newest dibs on each machine, then restart the workers",
         )
     if not snapshot.diagnostics.has_workers:

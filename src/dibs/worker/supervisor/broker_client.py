@@ -343,7 +343,7 @@ class BrokerClient:
                 self.scheduling.poll()
             if self.reconciling is not None:
                 self.reconciling.poll(executors)
-                self._limit_guard.poll(self._consumer, self.reconciling.standing)
+                self._limit_guard.poll(self._consumer)
             if deliveries is None:
                 deliveries = self._consumer.receive(limit)
         except BrokerError as error:
