@@ -35,7 +35,6 @@ from dibs.operations.argument_scan import ArgumentScan, Place
 from dibs.operations.arguments import ArgumentNames
 from dibs.operations.batches import in_batches, read_batches
 from dibs.operations.search import JobFilters, find_jobs, select_jobs
-from dibs.schedules.live_workers import tags_of
 
 #: Seconds after which a search stops, and offers to continue.
 TIMEOUT = 2.0
@@ -59,7 +58,6 @@ class JobSearch:
     """The jobs that match filters. It raises `BadOption` for an invalid one."""
 
     def __init__(self, broker: Broker, names: ArgumentNames, filters: JobFilters) -> None:
-        self._broker = broker
         self._ledger = broker.ledger
         self._caveat = "" if broker.capabilities.is_ledger_exact else _INEXACT
         self._names = names
@@ -156,11 +154,9 @@ class JobSearch:
         found = {name: set[str]() for name in names if self._names.tasks_with_tag({name}) or self._is_tag(name)}
         spellings = {text: name for name in names for text in (name, f"Header({name!r})")}
         try:
-            # On RabbitMQ, only the log of schedules has the tags of workers before 0.6.0.
-            for read in (self._ledger.declared_tags, lambda: tags_of(self._broker.schedules.members())):
-                for task, tag in () if all(map(found.get, names)) else read():
-                    if tag in spellings:
-                        found.setdefault(spellings[tag], set()).add(task)
+            for task, tag in () if all(map(found.get, names)) else self._ledger.declared_tags():
+                if tag in spellings:
+                    found.setdefault(spellings[tag], set()).add(task)
         except BrokerError as error:
             return found, f" The tags that workers declare could not be read: {error}"
         return found, ""
