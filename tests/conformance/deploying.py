@@ -25,14 +25,14 @@ class Deployments(Shop):
         self.app.tasks.pop("sync", None)
         return self.task("sync", **options)
 
-    def deploy(self, name="sync", *, guard=None, queues=("default",), **options):
+    def deploy(self, name="sync", *, guard=None, queues=("default",), other_tasks=(), **options):
         """Start a worker with these options. It receives the jobs from now on."""
         self._started += 1000
         limits = check_limits(options["limit"]) if options.get("limit") else ()
         self.consumers.append(consumer := self.app.broker.consume(list(queues), limit=16))
         consumer.declare_limits({limit.name: limit._terms.compact() for limit in limits})
         self.consumer = consumer
-        return Worker(consumer, self._started, name, options, guard, queues)
+        return Worker(consumer, self._started, name, options, guard, queues, other_tasks)
 
     def run(self, count):
         """Run jobs one by one, and return their ids."""
@@ -44,9 +44,11 @@ class Deployments(Shop):
 
 
 class Worker:
-    def __init__(self, consumer, started, name, options, guard=None, queues=("default",)):
+    def __init__(self, consumer, started, name, options, guard=None, queues=("default",), other_tasks=()):
         code = Dibs("memory://")
         code.task(name=name, **options)(work)
+        for other in other_tasks:
+            code.task(name=other)(work)
         member = Registration(started=started, queues=tuple(queues), catalog=code.schedules._pack_catalog())
         self.revise = make_runner(code).revise_waiting
         self.consumer = consumer

@@ -46,16 +46,12 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     current: frozenset[str] = frozenset()
     #: By task and queue, the options of a newer worker that supersede its own.
     overruled: dict[tuple[str, str], DerivedOptions] = msgspec.field(default={}, name="overruled_by_queue")
-    #: The same by task, as RabbitMQ's workers and leaders of 0.4.0 exchange it.
-    overruled_tasks: dict[str, DerivedOptions] = msgspec.field(default={}, name="overruled")
     #: Its current tasks with a conflict: another worker of their queues gives them another unique key, or none.
     disputed: frozenset[str] = frozenset()
     #: The tasks that it lacks and another worker has, each with those of its queues that such a worker consumes.
     elsewhere: dict[str, frozenset[str]] = {}
     #: Tasks that may have gated jobs in its queues, where no worker has them. Only for a worker with `find_task`.
     missing: frozenset[str] = frozenset()
-    #: The queues that workers consume. On RabbitMQ, a leader of 0.4.0 also sends the jobs of other queues.
-    queues: frozenset[str] = frozenset()
 
 
 class Reconciler(Protocol):
@@ -218,11 +214,9 @@ class Precedence:
         return Standing(
             current=frozenset(current),
             overruled=overruled,
-            overruled_tasks={name: options for (name, _), options in overruled.items()},
             disputed=frozenset(disputed),
             elsewhere=self._find_elsewhere(own),
             missing=frozenset(() if catalog.is_complete else self._find_missing(own, waiting)),
-            queues=frozenset(queue for _, queues in self.kinds for queue in queues),
         )
 
     def _find_elsewhere(self, own: Registration) -> dict[str, frozenset[str]]:

@@ -394,9 +394,8 @@ class DrainReconciling:
         """Revise the batches that are there, and return whether more are worth waiting for."""
         reconciler = self._reconciler
         while batch := reconciler.take():
-            ours = [message for message in batch if message.queue in reconciler.standing.queues]
-            revised = self._runner.revise_waiting(ours)
-            reconciler.store(self._guard.choose(ours, revised, reconciler.standing))
+            revised = self._runner.revise_waiting(batch)
+            reconciler.store(self._guard.choose(batch, revised, reconciler.standing))
             self._waited = 0.0
         if missing := reconciler.standing.missing - self._asked:
             self._asked |= missing

@@ -92,9 +92,13 @@ def test_the_option_of_another_queues_worker_changes_no_job(shop, option):
 
 
 def test_a_restart_of_one_machine_repeats_no_pass(shop):
+    def know_each_other():
+        return all(worker.reconciler.standing.elsewhere for worker in workers.values())
+
     enqueue(shop, *"ab", limit=OLD)
-    workers = {"a": deploy(shop, "a", limit=A).catch_up(), "b": deploy(shop, "b", limit=B)}
-    settle(*workers.values())
+    workers = {"a": deploy(shop, "a", limit=A, other_tasks=["a"]).catch_up()}
+    workers["b"] = deploy(shop, "b", limit=B, other_tasks=["b"])
+    settle(*workers.values(), condition=know_each_other)
 
     for name, limit in [("a", A), ("b", B), ("b", B)]:
         stopped = workers.pop(name)
@@ -102,10 +106,10 @@ def test_a_restart_of_one_machine_repeats_no_pass(shop):
         shop.stop(stopped.consumer)
         (other,) = workers.values()
         other.batches.clear()
-        other.until(lambda other=other: len(other.reconciler.standing.queues) == 1)
+        other.until(lambda other=other: not other.reconciler.standing.elsewhere)
         other.catch_up()
-        workers[name] = deploy(shop, name, limit=limit)
-        settle(*workers.values())
+        workers[name] = deploy(shop, name, limit=limit, other_tasks=[name])
+        settle(*workers.values(), condition=know_each_other)
 
         assert enqueue_entry(*workers.values()) == []
 

@@ -98,7 +98,7 @@ class Reconciling:
                 self._ask([], sorted(self._to_find))
                 self._to_find.clear()
             elif batch := self._reconciler.take():
-                self._ask([each for each in batch if each.queue in self._reconciler.standing.queues], [])
+                self._ask(list(batch), [])
         if self._request is not None:
             self._pursue(self._request, executors)
         if self._counts and (self.is_caught_up or time.monotonic() >= self._log_due):

@@ -48,7 +48,7 @@ class Declarations:
         for name, queue in pairs:
             task = precedence.find(name, queue)
             able = next((peer.code.standing for peer in registrations if peer.may_reconcile(name, queue)), None)
-            if task is not None and task.declaration is not None and able is not None:
+            if task is not None and able is not None:
                 self.tasks[name, queue] = mark_disputed(task) if name in able.disputed else task
         return True
 
