@@ -159,18 +159,6 @@ def test_importing_dibs_imports_no_driver_and_nothing_slow() -> None:
     assert set(ran.stdout.split()) & LAZY == set()
 
 
-def test_a_pickle_of_0_3_0_finds_the_class_of_a_dead_job():
-    assert pickle.loads(b"cdibs.model.deaths\nDeadJob\n.") is dibs.DeadJob
-
-
-def test_a_pickle_of_a_prepared_call_names_only_modules_that_0_4_0_has():
-    task = dibs.Dibs("memory://").task(name="work")(lambda: None)
-
-    named = re.findall(rb"c(dibs[\w.]*)\n", pickle.dumps(task.prepare(), protocol=0))
-
-    assert set(named) <= {b"dibs.job", b"dibs.model.codec", b"dibs.model.message", b"dibs.model.options"}
-
-
 def test_an_async_twin_calls_its_method_with_all_arguments_and_is_mocked_as_async():
     control = dibs.Dibs("memory://").control
 

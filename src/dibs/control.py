@@ -74,8 +74,6 @@ def _async_twin[**P, T](
         migration_hints.check_status(method, kwargs)
         bound = signature.bind(self, *args, **kwargs)
         bound.apply_defaults()
-        if "forget_steps" not in kwargs:  # a `replay` that was replaced for 0.6 does not accept it
-            bound.arguments.pop("forget_steps", None)
         call: Callable[..., T] = getattr(self, method.__name__)  # a subclass or a test may have replaced it
         state = state_of(self._app)
         return await (state.in_thread if writes else state.in_any_thread)(call, *bound.args[1:], **bound.kwargs)

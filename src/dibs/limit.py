@@ -91,7 +91,7 @@ class Limit:
     def __repr__(self) -> str:
         """Return the expression that declares this limit."""
         by = f".by({', '.join(map(repr, self._parameters))})" if self._parameters else ""
-        cost = "" if cost_of(self) == 1 else f".cost({cost_of(self)!r})"
+        cost = "" if self._given_cost == 1 else f".cost({self._given_cost!r})"
         return f"Limit({self._name!r}, {format_terms(self._terms)}{_format_covers(self._covers_children)}){by}{cost}"
 
     @property
@@ -184,11 +184,6 @@ class Unique:
         else:
             mode = f"while_running={'skip' if self._skips else 'enqueue'!r}"
         return f"Unique(by={by!r}, {mode}{_format_covers(self._covers_children)})"
-
-
-def cost_of(limit: Limit) -> str | Header | int:
-    """Return the argument of `Limit.cost`, or 1."""
-    return getattr(limit, "_given_cost", 1)  # a limit that 0.4.0 has pickled lacks it
 
 
 def format_terms(terms: Terms) -> str:

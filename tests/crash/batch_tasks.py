@@ -1,4 +1,4 @@
-"""A backlog of short jobs, of which one does harm in its first run. Version 0.4.0 runs this program too."""
+"""A backlog of short jobs, of which one does harm in its first run."""
 
 import os
 import signal

@@ -144,7 +144,6 @@ def test_a_job_lists_its_steps_with_their_times_and_sizes(app, sandbox):
     assert list(job.watch())[-1].steps == [first, second]
     assert app.jobs().jobs[0].steps == []
     assert pickle.loads(pickle.dumps(job.info())) == job.info()
-    assert b"steps" not in pickle.dumps(app.jobs().jobs[0])
 
 
 def test_1_a_step_in_a_task_with_a_checkpoint_is_refused(app):

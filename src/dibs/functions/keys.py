@@ -14,7 +14,7 @@ from dibs.functions.key_parts import KeyParts, Parts, to_json, with_draft
 from dibs.functions.normalizer import Normalizer
 from dibs.functions.signature import Selector, Signature
 from dibs.header import Header, name_of
-from dibs.limit import Limit, Sources, Unique, check_limits, check_names, cost_of
+from dibs.limit import Limit, Sources, Unique, check_limits, check_names
 from dibs.model import codec
 from dibs.model.key_headers import KeyHeaders
 from dibs.model.key_names import KeyNames, may_name
@@ -201,7 +201,7 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
             )
 
     def _make_cost_rule(self, limit: Limit) -> CostRule | None:
-        source, most = cost_of(limit), limit._terms.max_cost  # noqa: SLF001
+        source, most = limit._given_cost, limit._terms.max_cost  # noqa: SLF001
         select = self._select("cost", (source,)) if isinstance(source, str) else None
         return None if source == 1 else CostRule(self.task, limit.name, source, most, select)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from collections import Counter
 from collections.abc import Callable, Iterator
-from typing import Any, Literal, NamedTuple, cast
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -206,11 +206,6 @@ class JobInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     snooze_reason: str | None = None
     #: The saved steps, in the order of their starts. Empty for a private job.
     steps: list[StepInfo] = []
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        """Leave out empty steps, so that dibs 0.6 can read the pickle, as from a shared cache."""
-        rebuild, (kind, fields) = cast("Any", super().__reduce__())
-        return rebuild, (kind, {name: value for name, value in fields.items() if value or name != "steps"})
 
     @property
     def enqueued_at(self) -> dt.datetime | None:

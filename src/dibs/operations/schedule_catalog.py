@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import astuple, replace
 
-from dibs.limit import Unique, check_names, cost_of
+from dibs.limit import Unique, check_names
 from dibs.model.key_names import KeyNames
 from dibs.schedules.task_catalog import NO_DECLARATION, Catalog, DerivedOptions, FurtherLimit, TaskEntry
 from dibs.task import AnyTask
@@ -89,7 +89,7 @@ def selection_of(task: AnyTask) -> DerivedOptions:
         by_unique = _digest(task, "", unique._parameters)  # noqa: SLF001
     for limit in rule.limits if rule else ():
         by_limit = _digest(task, by_limit + limit.name, limit._parameters)  # noqa: SLF001
-        if (cost := cost_of(limit)) != 1:
+        if (cost := limit._given_cost) != 1:  # noqa: SLF001
             by_limit = _digest(task, by_limit, (cost,))
     by_fair = "" if fair is None else _digest(task, "", check_names("fair=", fair))
     return DerivedOptions(tuple(sorted(map(str, tags))), by_unique, by_limit, by_fair)

@@ -15,7 +15,7 @@ from dibs.functions import key_patterns
 from dibs.functions.key_parts import to_json
 from dibs.functions.normalizer import Normalizer
 from dibs.header import Header, name_of
-from dibs.limit import Limit, Unique, check_names, cost_of
+from dibs.limit import Limit, Unique, check_names
 from dibs.model.amounts import to_number
 from dibs.model.keys import Keys
 from dibs.model.tags import tag_text
@@ -44,7 +44,7 @@ def add_parts(entry: TaskEntry, task: AnyTask, unique: Unique | None) -> TaskEnt
 
 def _limit_parts(task: AnyTask, limit: Limit) -> LimitParts:
     keys, by = Keys().with_limit(limit.name, limit._terms), _key_parts(task, limit._parameters)
-    source = cost_of(limit)
+    source = limit._given_cost
     if isinstance(source, int):
         return LimitParts(replace(keys, cost=source), by)
     cost = replace(_part(task, source, to_number), pattern=_COST)

@@ -20,10 +20,7 @@ _MINUTE, _DAY = dt.timedelta(minutes=1), dt.timedelta(days=1)
 
 
 class CronPattern(msgspec.Struct, frozen=True, kw_only=True):
-    """The values that each field allows, in ascending order. A date must match `days` or `weekdays`.
-
-    It is part of a pickled `Cron`, which an older version could not load with a new field.
-    """
+    """The values that each field allows, in ascending order. A date must match `days` or `weekdays`."""
 
     minutes: tuple[int, ...]
     hours: tuple[int, ...]

@@ -54,8 +54,8 @@ class Setup(msgspec.Struct, frozen=True, tag=0, array_like=True):
     __repr__ = object.__repr__  # hides the URL
 
 
-class Start(msgspec.Struct, frozen=True, tag=1, array_like=True, gc=False):
-    """One job of `Starts`. A supervisor of dibs 0.4 sends it as a frame, also to the executors of an upgrade."""
+class Start(msgspec.Struct, frozen=True, gc=False):
+    """One job of `Starts`."""
 
     #: The supervisor's number for this run, which the reply repeats.
     number: int
@@ -346,7 +346,6 @@ class TasksLoaded(msgspec.Struct, frozen=True, tag=63, array_like=True):
 
 Frame = (
     Setup
-    | Start
     | Starts
     | Keep
     | Stop

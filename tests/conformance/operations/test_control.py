@@ -38,12 +38,6 @@ def test_dead_letters_are_listed_by_id_filter_and_page(control):
         control.dead(queue="nowhere")
 
 
-def test_areplay_calls_a_replay_that_was_replaced_before_steps_existed(control, monkeypatch):
-    monkeypatch.setattr(type(control), "replay", lambda self, *ids, all, per_second: len(ids))  # noqa: A006
-
-    assert asyncio.run(control.areplay("a1", "b1")) == 2
-
-
 def test_replay_and_drop_change_only_the_selected_letters(app, control):
     assert asyncio.run(control.areplay("b1")) == 1
     assert asyncio.run(control.adrop(queue="a", tags={"order": 42})) == 1

@@ -9,11 +9,11 @@ from hypothesis import strategies as st
 
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Done
-from dibs.system import permits, shared_memory
+from dibs.system import shared_memory
 from dibs.worker import report_mirror
 from dibs.worker.executor import ipc
 from dibs.worker.executor.ipc import SupervisorLink
-from dibs.worker.frames import Finished, FrameReader, RecycleRequest, Start, TimerStarted, pack
+from dibs.worker.frames import Finished, FrameReader, RecycleRequest, TimerStarted
 from dibs.worker.supervisor.executors.link import Channels, Link
 
 pytestmark = pytest.mark.skipif(not hasattr(os, "O_TMPFILE"), reason="the mirror needs O_TMPFILE")
@@ -180,16 +180,6 @@ def test_large_bodies_do_not_share_a_frame(pair):
     pair.link.post_starts(1, [Delivery(message=large, receipt=None)] * 3, body_bytes=600_000, may_hold=False)
 
     assert [len(frame.messages) for frame in FrameReader().feed(pair.link._outbox)] == [1, 1, 1]
-
-
-def test_an_executor_serves_a_supervisor_of_0_4_that_was_started_before_the_upgrade(pair):
-    permits.give(pair.channels.permit_writer, bytes(2))
-    pair.channels.socket.sendall(pack([Start(1, 0, JOB), Start(2, 0, JOB)]))
-    pair.executor.read()
-
-    ended = pair.run()
-
-    assert pair.channels.socket.recv(4096) == pack([ended])
 
 
 def test_a_python_without_memfd_create_has_a_mirror_too(monkeypatch):

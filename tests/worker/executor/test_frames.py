@@ -26,7 +26,6 @@ from dibs.worker.frames import (
     Reports,
     Returned,
     Setup,
-    Start,
     StartFailed,
     Starts,
     Stop,
@@ -84,7 +83,6 @@ reports = (
 )
 frames = (
     st.builds(Setup, texts, st.none() | texts, st.integers(1, 9))
-    | st.builds(Start, st.integers(0, 2**40), st.integers(0, 255), messages)
     | st.builds(Starts, numbers, st.integers(0, 255), st.lists(messages, max_size=2), st.none(), st.booleans())
     | st.builds(Starts, numbers, st.integers(0, 255), st.just([]), columns(), st.booleans())
     | st.builds(Keep)
@@ -133,7 +131,7 @@ def test_byte_by_byte_a_frame_comes_out_with_its_last_byte(sent: list[Frame]) ->
 
 
 def test_a_body_of_many_megabytes_arrives_in_pieces() -> None:
-    sent = Start(1, 0, Message(body=bytes(8 * 1024 * 1024), queue="q", id="1"))
+    sent = Starts(1, 0, [Message(body=bytes(8 * 1024 * 1024), queue="q", id="1")])
     packed = pack([sent])
     inbox = FrameReader()
 

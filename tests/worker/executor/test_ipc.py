@@ -15,7 +15,7 @@ import pytest
 
 from dibs.model.message import Delivery, Message
 from dibs.worker.executor.ipc import SupervisorLink
-from dibs.worker.frames import CancelRuns, Frame, Setup, Start, Stop, pack
+from dibs.worker.frames import CancelRuns, Frame, Setup, Start, Starts, Stop, pack
 from dibs.worker.supervisor.executors.handle import ExecutorHandle
 
 
@@ -63,12 +63,16 @@ def start(number: int) -> Start:
     return Start(number, 0, Message(body=b"", queue="q", id=str(number)))
 
 
+def frame(number: int) -> Starts:
+    return Starts(number, 0, [start(number).message])
+
+
 def test_a_start_that_another_one_has_read_meanwhile_is_not_waited_for(supervisor: Supervisor) -> None:
     link = supervisor.link
     supervisor.permit(0)
     assert link.take() is None  # its frame is still on its way
 
-    supervisor.send(start(1))
+    supervisor.send(frame(1))
     link.poll()  # another thread's task asks whether its job is lost
     link.wait()
 
@@ -82,7 +86,7 @@ def test_a_start_that_another_one_has_read_before_its_permit_was_taken_is_not_wa
     assert link.take() is None
 
     supervisor.permit(0)
-    supervisor.send(start(1))
+    supervisor.send(frame(1))
     link.poll()
     link.wait()
 
@@ -120,7 +124,7 @@ def test_whoever_reads_what_is_to_end_is_called_with_the_last_word(supervisor: S
     seen: list[frozenset[int]] = []
     link.on_cancel = lambda: seen.append(link.cancelled)
 
-    supervisor.send(CancelRuns([1]), start(3), CancelRuns([1, 2]))
+    supervisor.send(CancelRuns([1]), frame(3), CancelRuns([1, 2]))
     link.poll()
 
     assert seen == [frozenset([1]), frozenset([1, 2])]
@@ -138,7 +142,7 @@ def test_descriptors_are_looked_for_until_the_first_job_has_come(
 
     monkeypatch.setattr(socket, "recv_fds", count)
     for number in range(3):
-        supervisor.send(start(number))
+        supervisor.send(frame(number))
         supervisor.link.read()
 
     assert reads == ["with descriptors"]

@@ -207,10 +207,8 @@ class SupervisorLink:
         """Read and store the frames that have arrived."""
         for frame in self._receive():
             match frame:
-                case Starts() | Start():
-                    self._add(
-                        frame if isinstance(frame, Starts) else Starts(frame.number, frame.epoch, [frame.message])
-                    )
+                case Starts():
+                    self._add(frame)
                 case StartAnswer():
                     self.start_answers[frame.number] = frame
                 case SaveAnswer(number=number, serial=serial):
