@@ -121,7 +121,7 @@ def test_a_fair_value_is_the_same_in_all_tasks_and_hidden_if_private():
     assert (first.fair_label, second.fair_label) == ("account=7", "private")
 
 
-def test_a_job_with_only_fair_has_a_limit_that_only_old_versions_see():
+def test_a_job_with_only_fair_has_a_limit_only_in_its_header():
     message = declare(fair=Header("tenant")).prepare().message
 
     assert message.headers[KEYS]["limit"]

@@ -108,7 +108,7 @@ def test_a_snoozed_job_stays_unique_and_a_call_ends_its_delay(shop):
 
 
 def fail(shop, job, delay=0.0, how="after_failure"):
-    """This keeps the reason of a snooze, as version 0.4.0 does after a run that ignored its time limit."""
+    """This keeps the reason of a snooze, as a crash does."""
     delivery = shop.start(job)
     shop.consumer.settle([(delivery, RetryIn(delay, getattr(delivery.message, how)("boom"), a_run()))])
 

@@ -168,7 +168,7 @@ def test_keywords_are_stored_in_the_order_of_the_parameters(deploy):
     assert (message.body, message.headers) == (b'{"args":[],"kwargs":{"account":7,"dry_run":true}}', {})
 
 
-def test_a_decorated_function_gets_the_body_that_an_older_worker_needs(deploy):
+def test_a_decorated_function_has_its_keywords_stored_by_position(deploy):
     message = deploy(reading_args(first))[1].prepare(dry_run=True, account=7).message
 
     assert json.loads(message.body) == {"args": [7, True], "kwargs": {}}

@@ -94,7 +94,7 @@ def tick(table: Table, jobs: Jobs, due: Sequence[Record], registrations: Collect
     crew = LiveWorkers(registrations)
     for record in due:
         name = record.name
-        for job_id in record.unfinished():  # cancelled, purged, or run by an older version
+        for job_id in record.unfinished():  # they may have been cancelled or purged
             if ended := ending_of(name, found[job_id]) if job_id in found else TickEnded(name, job_id, "gone", now):
                 apply(table, ended)
             elif _is_stranded(found[job_id], record.definition, crew):

@@ -78,7 +78,7 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
     #: The jobs are in a database that the application can open too. Its transactions can then contain an enqueue,
     #: and reading a job's history costs one query.
     is_database: bool = False
-    #: `is_lost` is set in short outages, unlike in 0.6.0. So a run that has last read it as True runs again.
+    #: `is_lost` is set even in short outages. So a run that has last read it as True runs again.
     is_lost_early: bool = False
     #: The most jobs that an executor should hold. It is lower if the broker cannot bound a batch in bytes.
     most_held: int = 1024

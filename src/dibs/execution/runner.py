@@ -185,7 +185,7 @@ class Runner:
         """Return the outcome of a flow's member whose task must not be called."""
         from dibs.model.flows import problem_of, result_of  # noqa: PLC0415 -- only flows need it
 
-        if (result := result_of(message)) is not None:  # a fan-out that `finish` or version 0.3.0 has not ended
+        if (result := result_of(message)) is not None:  # a fan-out that `finish` left, or that 0.3.0 stored
             task = self._try_load(message.task or "")
             return done_with(result, message, (task.policy if task else self._default_policy).max_result_bytes)
         if problem := problem_of(message):

@@ -22,7 +22,7 @@ from dibs.model.serialization.encrypted import has_secret
 from dibs.model.serialization.pydantic_bytes import advise_on_invalid, describe_misread, find_bytes
 from dibs.text import notices
 
-#: The start of that note. Callers of other versions read it, so it must not change.
+#: The start of that note. Stored notes have it, so it must not change.
 _SWAPPED = "The result changes its class: "
 
 

@@ -50,14 +50,14 @@ class WorkerInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     #: The version of dibs.
     version: str
     app: str
-    #: The value of `DIBS_RELEASE`. None if it is not set, or for an older worker.
+    #: The value of `DIBS_RELEASE`. None if it is not set.
     release: str | None = None
     started: int
     #: The time of this report.
     at: int
     #: Without the namespace.
     queues: list[str]
-    #: The registered tasks; None for an older worker.
+    #: The registered tasks; None if they are unknown.
     tasks: list[str] | None = None
     #: How many jobs it can run at a time. Executors that fail to start do not count.
     slots: int

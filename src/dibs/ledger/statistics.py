@@ -28,8 +28,8 @@ class Minute(msgspec.Struct, frozen=True, kw_only=True):
     waits: int = 0
     waited: int = 0
     longest: int = 0
-    #: The number of ready jobs at the last count in this minute. None if there was no count. Workers of dibs 0.3
-    #: and earlier include the delayed jobs.
+    #: The number of ready jobs at the last count in this minute. None if there was no count. Counts that 0.3.0
+    #: or earlier stored include the delayed jobs.
     depth: int | None = None
 
 

@@ -1,7 +1,7 @@
 """The body of a job: `{"args": [...], "kwargs": {...}}` in JSON, with the call as its caller wrote it. No I/O.
 
 A member of a flow can have further keys, which `dibs.model.flows` sets. A decorated function gets its keywords by
-position, also from an older worker. So its body has them by position too, and the header `KEYWORDS` has their names.
+position. So its body has them by position too, and the header `KEYWORDS` has their names.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ def as_written(body: bytes, headers: Mapping[str, Any]) -> bytes:
 
 
 def is_same_call(older: bytes, newer: bytes) -> bool:
-    """Tell whether two bodies may be one call. Up to dibs 0.4, the first keywords were stored by position."""
+    """Tell whether two bodies may be one call. Those that 0.4.0 or earlier stored have keywords by position."""
     old, new = read_body(older), read_body(newer)
     if old is None or new is None or len(old.args) <= len(new.args):
         return older == newer

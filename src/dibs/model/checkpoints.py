@@ -1,6 +1,6 @@
 """What a job keeps between its runs: its checkpoints, the count of its steps, and its snoozes. No I/O.
 
-All are headers of the job, so retries, dead letters, moves and older versions carry them without knowing them.
+All are headers of the job, so retries, dead letters and moves carry them without knowing them.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ CHECKPOINT_BYTES = 32 * 1024
 UNSAVED = "{}"
 #: Seconds. A worker stores the newest values so often, so a run that outlives a save this long has advanced.
 SURVIVAL = 1.0
-#: The failures and crashes that a job had at its last snooze, if any. Older workers can leave the snooze's reason on
-#: a job that has failed since, so that alone does not tell a snooze from a backoff.
+#: The failures and crashes that a job had at its last snooze, if any. A later crash leaves the snooze's reason on the
+#: job, so that alone does not tell a snooze from a backoff.
 SNOOZED_AFTER = "dibs-snoozed-after"
 #: The most characters of a snooze's reason.
 _REASON_CHARACTERS = 300

@@ -1,6 +1,6 @@
 """The optional fields of a message that travel in its headers: tags, and the options of one call.
 
-Every broker and every version of dibs keeps unknown headers over retries, replays and moves, so a new field needs no
+Every broker keeps unknown headers over retries, replays and moves, so a new field needs no
 change in a broker. Any program can write a header, so the readers here ignore invalid values and never raise.
 """
 
@@ -49,7 +49,7 @@ FLOW = "dibs-flow"
 NEEDED = "dibs-needed"
 #: The names of the last positional arguments, if the caller gave them as keywords. See `dibs.model.body`.
 KEYWORDS = "dibs-keywords"
-#: The same for a Django task, up to dibs 0.4.
+#: The same in the jobs of Django tasks that 0.4.0 or earlier stored.
 DJANGO_KEYWORDS = "django-keywords"
 #: They describe one call of a Django task. See `dibs.django.calls`.
 OF_DJANGO_CALL = ("django-priority", "django-run-after", DJANGO_KEYWORDS)

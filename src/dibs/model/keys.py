@@ -39,7 +39,7 @@ NO_RATES: Mapping[str, RateOverride] = MappingProxyType({})
 MAX_KEY_BYTES = 512 * 1024 * 1024
 #: The most queues in which one job waits. Its headers must fit one AMQP frame.
 _MAX_QUEUES = 100
-#: The limit in the header of a job that has only `fair`. Version 0.2.0 runs a gated job only if it has a key.
+#: The limit in the header of a job that has only `fair`. Stored jobs have it, and `dibs_enqueue` writes it.
 _NO_LIMIT = "(fair turns)"
 
 _Digest = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,64}\Z")]
@@ -76,7 +76,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
         return self if cost <= self.max_cost else replace(self, max_cost=cost)
 
     def compact(self) -> Declared:
-        """Return the number alone if these terms have nothing else. Version 0.2.0 knows only numbers."""
+        """Return the number alone if these terms have nothing else."""
         return self if self.rate or self.is_ordered else self.running
 
 
@@ -167,7 +167,7 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     burst: _Burst = 1
     is_ordered: bool = False
     max_cost: _Cost = 1
-    #: How much of the rate a start uses. Versions before 0.5.0 count 1.
+    #: How much of the rate a start uses.
     cost: _Cost = 1
     #: A digest of the values of `fair`; "" for the value that all other gated jobs share.
     fair: _Digest = ""
@@ -178,7 +178,7 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     is_late: bool = False
     #: The queues of all its calls, if they differ. A worker of any of them may take the job into that queue.
     queues: tuple[str, ...] = ()
-    #: The limits after the first, each with only the fields of a limit. Versions before 0.5.0 ignore them.
+    #: The limits after the first, each with only the fields of a limit.
     more: tuple[Keys, ...] = ()
 
     @property
@@ -188,7 +188,7 @@ class Keys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
 
     @property
     def has_own_key(self) -> bool:
-        """Whether the call may have set the unique key. Versions up to 0.3.0 do not write `is_derived`."""
+        """Whether the call may have set the unique key. Jobs that 0.3.0 or earlier stored lack `is_derived`."""
         return not self.is_derived and (self.unique_label == PRIVATE or self.unique_label.startswith("key="))
 
     @property
@@ -323,11 +323,7 @@ def to_header(keys: Keys) -> Any:
 
 
 def _shift_max_wait(keys: Keys, ms: int) -> Keys:
-    """Make the header of a job with several limits look outdated to version 0.4.0, or undo that.
-
-    After a rollback, that version then parks the job again. In the line of a further limit, it would let the job wait
-    for the first limit of the job before it. It compares `max_wait` for every task, and one ms there does no harm.
-    """
+    """Convert to or from the stored format: the header of a job with several limits has one ms more in `max_wait`."""
     return replace(keys, max_wait=(keys.max_wait + ms) % (LONGEST + 1))
 
 

@@ -132,7 +132,7 @@ def count_as_call(stored: Message, revised: Message) -> Message:
     if not (is_new and shares_content(keys)) or stored.attempt > 1 or stored.crashes:
         return revised
     enqueued = stored.enqueued or 1
-    postponed = (stored.due or 0) - before.debounce if before.first_call else 0  # producers of 0.3.0 omit `called`
+    postponed = (stored.due or 0) - before.debounce if before.first_call else 0  # jobs of 0.3.0 lack `called`
     first_call = keys.first_call or max(enqueued, stored.due or 0)
     return with_keys(revised, replace(keys, first_call=first_call, called=keys.called or max(enqueued, postponed)))
 

@@ -4,7 +4,7 @@ The text comes from `traceback.format_exception`, with chained exceptions, group
 `clip_error` may have cut its middle. If the traceback does not show the class path, a last line adds it.
 
 The error is the last exception, or the `error` of `raise Retry from error`. The ids of error groups are stored, and
-every version computes them from the last exception. So the text must still end with the `Retry`.
+they are computed from the last exception. So the text must still end with the `Retry`.
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ def wrapped_names(text: str) -> list[str]:
 
 
 def with_cause_class(text: str, path: str) -> str:
-    """Name the class of the cause above the last exception, where older versions do not read it."""
+    """Name the class of the cause above the last exception, where `_NAMED_CAUSE` finds it."""
     links = [link.start() for link in _CHAIN.finditer(text)]
     return f"{text[: links[-1]]}{_CAUSE_LINE}{path}{text[links[-1] :]}" if links else text
 

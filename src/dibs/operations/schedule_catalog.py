@@ -30,7 +30,7 @@ def describe_late(task: AnyTask) -> TaskEntry:
     if rule is None or rule.terms is None:
         return entry
     terms = astuple(rule.terms)
-    terms = terms if rule.terms.has_costs else terms[:-1]  # the same checksum as in 0.4.0, which has no `max_cost`
+    terms = terms if rule.terms.has_costs else terms[:-1]  # stored declarations lack a `max_cost` of 1
     more = [astuple(each.terms) for each in rule.more if each.terms]
     return replace(entry, declaration=_checksum((entry.declaration, terms, *more)))
 

@@ -129,11 +129,10 @@ class Advance(_Change, frozen=True, tag="advance"):
     #: The others, each with the distance to the following tick.
     ticks: tuple[tuple[int, int], ...] = ()
     rule_error: str | None = None
-    # dibs 0.2 ignores the following fields in a log.
     obstacle: str | None = None
     #: Replaces the definition, after its task's options have changed.
     definition: Definition | None = None
-    #: How often its unfinished jobs have saved; 0 if that is not known. dibs 0.4 ignores it in a log.
+    #: How often its unfinished jobs have saved; 0 if that is not known.
     saves: int = 0
 
     def change(self, record: Record | None) -> Record | None:
@@ -247,7 +246,7 @@ def unknown_error(name: str, known: Collection[str] = ()) -> UnknownSchedule:
 
 
 def _is_same_job(old: Message, new: Message) -> bool:
-    """Compare two templates. An older version stored the same call without the names of its keywords."""
+    """Compare two templates. One that 0.4.0 or earlier stored lacks the names of its keywords."""
     first, second = (without_headers(replace(each, body=b""), KEYWORDS, DJANGO_KEYWORDS) for each in (old, new))
     return first == second and is_same_call(as_written(old.body, old.headers), as_written(new.body, new.headers))
 

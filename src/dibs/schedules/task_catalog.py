@@ -88,7 +88,7 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     is_ordered: bool = False
     has_costs: bool = False
     more_limits: tuple[FurtherLimit, ...] = ()
-    #: See `dibs.brokers.reconciling`. None for a worker of dibs 0.3, which does not reconcile.
+    #: See `dibs.brokers.reconciling`. None in a catalog that 0.3.0 stored.
     declaration: str | None = None
     key_names: KeyNames = KeyNames()
     key_headers: KeyHeaders = KeyHeaders()
@@ -96,7 +96,7 @@ class TaskEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, g
     unique_parts: tuple[CallPart, ...] | None = None
     #: The unique key consists of all arguments.
     is_unique_by_all: bool = False
-    #: Each is None without its option, and for a worker before 0.6.0.
+    #: Each is None without its option, and in a catalog that 0.5.0 or earlier stored.
     limit_parts: tuple[LimitParts, ...] | None = None
     fair_parts: tuple[CallPart, ...] | None = None
     tag_parts: tuple[CallPart, ...] | None = None
@@ -119,14 +119,14 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     """The tasks of an app by name."""
 
     tasks: dict[str, TaskEntry]
-    #: Every queue that the app names, and from version 0.7.0 on every family.
+    #: Every queue that the app names, and every family. Catalogs that 0.6.0 or earlier stored lack the families.
     queues: frozenset[str]
     #: False if `find_task` may load more.
     is_complete: bool
 
 
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """Where the options of a stored call came from. It is a header, which dibs 0.2 keeps when it writes a record."""
+    """Where the options of a stored call came from. It is the header `ORIGIN` of the template."""
 
     #: See `Prepared._own`.
     own: tuple[str, ...] = ()

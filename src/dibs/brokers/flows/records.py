@@ -23,7 +23,7 @@ from dibs.model.message import Message
 End = Literal["done", "dead", "cancelled"]
 
 
-# New fields go to the end and have a default: an older version ignores them.
+# New fields go to the end and have a default, because stored records lack them.
 class FlowRecord(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """The state of one member."""
 

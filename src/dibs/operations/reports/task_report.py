@@ -80,7 +80,7 @@ def _releases_in(window: periods.Window, releases: list[Release]) -> list[Releas
 
 
 def _count_missing(ledger: Ledger, window: periods.Window, counted: int, now: int) -> int:
-    """Return a lower bound of the runs that only the statistics of queues have, which every version writes."""
+    """Return a lower bound of the runs that only the statistics of queues have."""
     stored = window._replace(end=min(window.end, periods.floor(now - _STORED_AFTER, MINUTE)))
     missing = sum(column.runs for column in ledger.queue_sums(stored, periods.DAY)) - counted
     return missing if missing > counted * _TOLERANCE else 0

@@ -74,7 +74,7 @@ def claim_fifo(path: Path) -> Fifo | None:
     with ExitStack() as stack:
         locked = descriptor = _open_fifo(path)
         stack.callback(os.close, descriptor)
-        if sys.platform != "linux":  # macOS cannot lock a FIFO. Linux must, because dibs 0.2.0 does.
+        if sys.platform != "linux":  # macOS cannot lock a FIFO
             locked = os.open(f"{path}.owner", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
             stack.callback(os.close, locked)
             if os.fstat(locked).st_nlink == 1:  # else it may be a link to any file

@@ -46,7 +46,7 @@ LONG_RUN = 10**12
 #: The arguments of every queue of dibs' own.
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": _MANY_RETURNS, "x-consumer-timeout": LONG_RUN}
 #: RabbitMQ 4.3 waits this long (ms; by default 60,000) before it redelivers jobs that were held through a lost node.
-#: Only work queues get it: 4.3 compares it, and older versions of dibs accept no difference in other queues.
+#: Only work queues get it: 4.3 compares it, and the other queues that already exist lack it.
 _DISCONNECTED = "x-consumer-disconnected-timeout"
 #: The arguments of a new work queue, by `Queue.type`. An existing queue with `QUORUM` counts as "quorum" too.
 ARGUMENTS: dict[str, dict[str, Any]] = {

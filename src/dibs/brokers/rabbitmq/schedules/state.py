@@ -76,7 +76,7 @@ class Unfinished(msgspec.Struct, array_like=True, gc=False):
     #: Kept until it is stored.
     message: Message | None = None
     due: int = 0
-    #: None after a checkpoint of dibs 0.2.
+    #: None in a checkpoint that 0.2.0 stored.
     task: str | None = None
 
 

@@ -58,7 +58,7 @@ def prepare(
     hold: HeldMessage, message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedOut, worker: str
 ) -> Replacement | None:
     """Add the record of an end to `hold.follow_ups`. Return what must be published first, if anything."""
-    # dibs 0.2.0 replays a member into its queue, at the version at which it died.
+    # A member that 0.2.0 replayed is stored in its queue, at the version at which it died.
     behind = 0 if hold.is_from_log or membership_of(message.headers) is None else REPLAY_STEP
     message, now = advance(message, behind) if behind else message, now_ms()
     children: Sequence[Message] = ()
