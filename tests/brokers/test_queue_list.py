@@ -59,7 +59,7 @@ def test_the_search_uses_the_indexes_of_the_states(app):
     with closing(sqlite3.connect(app.broker.location)) as connection:
         steps = [row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {queue_list.UNLISTED}")]
 
-    assert [step.split()[0] for step in steps if "dibs_jobs" in step] == ["SEARCH"] * 6
+    assert [step.split()[0] for step in steps if "dibs_jobs" in step] == ["SEARCH"] * 12
 
 
 @pytest.mark.parametrize("sql_world", ["postgres"], indirect=True)

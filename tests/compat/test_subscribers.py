@@ -16,10 +16,10 @@ STORE = """
 import dibs
 app = dibs.Dibs()
 work = app.task(name="work", limit=dibs.Limit("api", rate=100))(lambda: 7)
-if __name__ == "__main__":
-    work.enqueue()
-    app.broker.gate.override_rate("api", 50)
-    app.control.pause("default")
+app.drain()  # stores the task
+work.enqueue()
+app.broker.gate.override_rate("api", 50)
+app.control.pause("default")
 """
 UNSYNCHRONIZED = "SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r'"
 
@@ -35,9 +35,7 @@ def test_a_subscriber_stops_at_the_migration_and_goes_on_after_the_sql(release, 
         source.sql("DELETE FROM dibs.dibs_meta; CREATE PUBLICATION everything FOR ALL TABLES")
         copy.sql(f"CREATE SUBSCRIPTION copy CONNECTION '{source.url_for(user='postgres')}' PUBLICATION everything")
         until(lambda: not copy.sql(UNSYNCHRONIZED))
-        (tmp_path / "shop.py").write_text(STORE)
-        old.dibs("worker", "shop:app", "-p", "1", "--burst")
-        old.python("shop.py")
+        old.python("-c", STORE)
 
         assert main(["migrate", "--url", source.url_for(user="postgres")]) == 0
         until(lambda: any("logical replication target relation" in line for line in second.errors()))
@@ -55,5 +53,6 @@ def test_a_subscriber_stops_at_the_migration_and_goes_on_after_the_sql(release, 
             return {name for name in stored if stored[name] != copied[name]} - {"dibs_meta", "dibs_sessions"}
 
         until(lambda: not differences())
+        assert len(copy.sql("SELECT FROM dibs.dibs_limits WHERE terms LIKE '%50%'")) == 1
         with closing(Dibs(copy.url)) as app:
             assert [info.status for info in app.jobs().jobs] == ["done", "done"]

@@ -106,5 +106,5 @@ def test_only_a_backend_that_fetches_its_login_delays_the_takeover(site, postgre
 
     site.worker()
 
-    ((grace,),) = postgres_world.sql("SELECT lock::float FROM dibs.dibs_workers")
+    ((grace,),) = postgres_world.sql("SELECT liveness::float FROM dibs.dibs_workers")
     assert grace == 10 if is_fetched else 0.5 <= grace <= 5

@@ -42,7 +42,7 @@ def test_one_statement_stores_the_entries_of_all_jobs_and_one_reads_them(app, wr
         before = session.connection.statements
     pages = app.broker.ledger.journal_pages([(writer.delivery.message.id, 0) for writer in writers])
 
-    assert (costs, session.connection.statements - before) == ([(1, 3), (1, 1)], 1)
+    assert (costs, session.connection.statements - before) == ([(1, 2), (1, 1)], 1)
     assert [len(page.entries) for page in pages.values()] == [3] * 50
 
 
@@ -90,6 +90,6 @@ def test_the_steps_of_all_jobs_take_one_statement_and_a_header_commits_with_its_
     for name in "ab":
         consumer.note([each.note_step(name) for each in steppers])
 
-    assert (costs, [each.stored for each in steppers]) == ([(1, 3), (1, 1)], [["a", "b"]] * 50)
+    assert (costs, [each.stored for each in steppers]) == ([(1, 2), (1, 1)], [["a", "b"]] * 50)
     commits = "SELECT xmin::text FROM dibs.dibs_calls UNION SELECT xmin::text FROM dibs.dibs_journal WHERE start = 0"
     assert len(postgres_world.sql(commits)) == 1

@@ -49,7 +49,7 @@ def test_jobs_are_lost_after_a_reset_although_the_lease_lasts_and_return_with_th
 def test_the_lease_ends_before_the_grace_that_other_workers_allow(postgres_world, monkeypatch, least):
     monkeypatch.setitem(lease._LEAST_GRACE, "url", least)
     holder, _ = hold(postgres_world)
-    ((published,),) = postgres_world.sql("SELECT lock FROM dibs.dibs_workers")
+    ((published,),) = postgres_world.sql("SELECT liveness FROM dibs.dibs_workers")
 
     left = holder._thread._session.lease.end_after_loss() - time.monotonic()
 

@@ -33,7 +33,7 @@ def join(postgres_world):
             sessions = [PostgresWorkerSession(database, ["a"], None) for _ in range(count)]
             for session in sessions:
                 stack.enter_context(closing(session.connection))
-            postgres_world.sql("UPDATE dibs.dibs_workers SET lock = ''")  # as if no login had been slow
+            postgres_world.sql("UPDATE dibs.dibs_workers SET liveness = ''")  # as if no login had been slow
             return sessions
 
         yield join

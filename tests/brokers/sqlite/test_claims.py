@@ -131,7 +131,7 @@ _NAMED = defaultdict(lambda: 1)
         (
             job_table._PURGE["delayed"],
             {"queue": "a", "now": 1, "most": 1, "later": 1},
-            "INDEX dibs_by_due (state=? AND queue=? AND due>? AND due<?)",
+            "INDEX dibs_by_due (state=? AND queue=? AND due>?)",
         ),
     ],
 )
@@ -317,17 +317,6 @@ def test_an_exchange_wakes_the_callers_that_wait_for_its_jobs(broker: SqlBroker,
     assert consumer.exchange([(consumer.receive(1)[0], Done())], 1) == []
 
     assert woken == [sent.id]
-
-
-def test_an_exchange_leaves_a_ready_job_with_keys_to_the_gate(broker: SqlBroker) -> None:
-    broker.send([job("a"), job("a")])
-    consumer = broker.consume(["a"], limit=1)
-    (held,) = consumer.receive(1)
-    consumer._connection.execute("UPDATE dibs_jobs SET headers = json_object(?, json('{}')) WHERE seq = 2", (KEYS,))
-
-    assert consumer.exchange([(held, Done())], 1) is None
-
-    assert consumer._connection.execute("SELECT state FROM dibs_jobs ORDER BY seq").fetchall() == [(2,), (0,)]
 
 
 @pytest.mark.parametrize("failure", ["RAISE(ABORT, 'no')", "json('{')"])

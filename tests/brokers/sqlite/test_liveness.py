@@ -289,7 +289,7 @@ def test_who_died_before_the_volume_was_mounted_again_is_dead(world: SqliteWorld
         worker.kill()
     # The same file on a device of another number.
     broker._engine._open().store.connect(synchronous="FULL").execute(
-        "UPDATE dibs_workers SET lock = '999:' || substr(lock, instr(lock, ':') + 1)"
+        "UPDATE dibs_workers SET liveness = '999:' || substr(liveness, instr(liveness, ':') + 1)"
     )
 
     assert len(receive(broker.consume(["a"], limit=2), 2)) == 2

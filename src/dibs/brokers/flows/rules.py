@@ -35,7 +35,7 @@ SHOWN: Mapping[State | None, str] = {
     "released": "enqueued",
     "stalled": "stalled",
 }
-#: A cancel adds this to `Step.needed_cancelled`. Every version of dibs then skips the job when its inputs have ended.
+#: A cancel adds this to `Step.needed_cancelled`. The job is then skipped when its inputs have ended.
 CANCEL_MARK = 1 << 30
 #: Between records of one version.
 _RANK = {"dead": 1, "cancelled": 2, "done": 3}

@@ -18,8 +18,8 @@ FLOW_COLUMNS = ("flow", "namespace", "members", "unfinished", "pending", "stalle
 #: Added to the place of a fan-out among the inputs of its parent. The primary key then finds it without the others.
 NESTED = -(1 << 30)
 #: A fan-out replaces a job's inputs with its children. Its id with this suffix, which no id has, then gets the job
-#: and its former inputs as inputs, for the flow's picture. No step has that name, so every version of dibs ignores
-#: these edges, and deletes them with their inputs.
+#: and its former inputs as inputs, for the flow's picture. No step has that name, so no rule follows these edges.
+#: They are deleted with their inputs.
 ORIGIN = "\n"
 #: The condition of dibs_members_waiting, which SQLite must find in a statement word for word.
 _WAITING = "state IN ('pending', 'ready', 'stalled')"

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from dibs.brokers.tables.schema import BODY, LAST_MS, read_time, select_list
-from dibs.brokers.tables.states import DEAD, DELAYED, READY
+from dibs.brokers.tables.states import DEAD, DELAYED, PENDING, READY
 from dibs.errors import DibsError, JobExists, MessageTooLarge, UsageError
 from dibs.ledger.job_info import BODY_BYTES
 from dibs.model.codec import ENCODER
@@ -140,11 +140,14 @@ class NewJobs:
                     f"Message {message.id} has {len(message.body)} bytes; at most {body_bytes} are accepted. "
                     "Nothing was stored. Store large data elsewhere and pass a reference."
                 )
-        if members := [message for message in messages if FLOW in message.headers]:
-            from dibs.brokers.sql.flows.pending import to_stored  # noqa: PLC0415 -- most programs have no flows
+        self.members = [message for message in messages if FLOW in message.headers]
+        if self.members:
+            from dibs.brokers.sql.flows import pending  # noqa: PLC0415 -- most programs have no flows
 
-            self.members = members
-            self.messages, self.rows = to_stored(messages, prefix)
+            given = [(each, pending.has_inputs(each)) for each in messages]
+            stored = [(pending.hold(each) if waits else each, waits) for each, waits in given]
+            self.messages = [each for each, _ in stored]
+            self.rows = [to_row(each, prefix, is_pending=waits) for each, waits in stored]
         else:
             self.rows = [to_row(message, prefix) for message in messages]
         self.queues = {row.queue for row in self.rows}
@@ -215,7 +218,7 @@ def _to_shared(message: Message, prefix: str) -> tuple[Any, ...] | None:
     return prefix + message.queue, message.priority, round(message.keep * 1000), message.task, message.content_type
 
 
-def to_row(message: Message, prefix: str) -> JobRow:
+def to_row(message: Message, prefix: str, *, is_pending: bool = False) -> JobRow:
     """Return the row of a waiting job. `prefix` is the namespace with its dot, or ""."""
     headers = ENCODER.encode(message.headers).decode() if message.headers else None
     properties = msgspec.json.encode(message.properties).decode() if message.properties else None
@@ -242,7 +245,7 @@ def to_row(message: Message, prefix: str) -> JobRow:
         error=message.error,
         body=b"" if is_apart(message) else message.body,
         queue=prefix + message.queue,
-        state=DELAYED if message.due is not None and message.due > now_ms() else READY,
+        state=PENDING if is_pending else DELAYED if message.due is not None and message.due > now_ms() else READY,
     )
 
 

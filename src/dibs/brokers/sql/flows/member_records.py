@@ -198,7 +198,7 @@ class MemberRecords:
 
     def _hold(self, message: Message, old: rows.JobRow, cause: Cause | None, *, is_revived: bool) -> Rewritten:
         message = pending.hold(message)
-        row = pending.to_row(message, "")
+        row = rows.to_row(message, "", is_pending=True)
         if cause is not None:
             row.state, row.reason, row.death_error, row.ended = STALLED, "dependency", cause.error, self._now
         elif not is_revived:

@@ -5,14 +5,11 @@ Its own time, expiry and keys are kept in a header, so that nothing acts on them
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
-from dibs.brokers.sql import rows
-from dibs.brokers.tables.states import PENDING
 from dibs.model.flows import FLOW, inputs_of
 from dibs.model.keys import KEYS
 from dibs.model.message import Message
@@ -28,14 +25,9 @@ class _Held(msgspec.Struct, omit_defaults=True):
     keys: Any = None
 
 
-def to_stored(messages: Iterable[Message], prefix: str) -> tuple[list[Message], list[rows.JobRow]]:
-    """Return new jobs in their order, and their rows. The members that have inputs are held."""
-    stored, new = [], []
-    for message in messages:
-        is_pending = FLOW in message.headers and inputs_of(message)
-        stored.append(hold(message) if is_pending else message)
-        new.append((to_row if is_pending else rows.to_row)(stored[-1], prefix))
-    return stored, new
+def has_inputs(message: Message) -> bool:
+    """Tell whether a new job is a member that must be held."""
+    return FLOW in message.headers and bool(inputs_of(message))
 
 
 def hold(message: Message) -> Message:
@@ -44,13 +36,6 @@ def hold(message: Message) -> Message:
     if held := msgspec.to_builtins(_Held(message.due, message.expires, headers.pop(KEYS, None))):
         headers[_HELD] = held
     return replace(message, headers=headers, due=None, expires=None)
-
-
-def to_row(held: Message, prefix: str) -> rows.JobRow:
-    """Return the row for the result of `hold`."""
-    row = rows.to_row(held, prefix)
-    row.state = PENDING
-    return row
 
 
 def restore(message: Message) -> Message:

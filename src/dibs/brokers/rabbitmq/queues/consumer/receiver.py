@@ -285,9 +285,7 @@ class Receiver:
                 if received.is_again and may_still_run(hold, message):
                     self._await_stop(hold, message)
                     continue
-            if (
-                message.headers and read_keys(message.headers) is not None
-            ):  # it was stored here, but belongs to the gate
+            if message.headers and read_keys(message.headers) is not None:  # it belongs to the gate
                 self.settlement.settle((), [(hold, Replacement(message))])
                 continue
             if received.was_delayed and self._early.is_early(message):
