@@ -80,7 +80,7 @@ def test_numbers_and_rates_that_were_set_by_hand_stay(world, app):
 
 
 def test_the_pass_of_a_queue_gets_its_column_and_begins_again(world, app):
-    app.control.pause(app.queue("mail").name)
+    app.task(name="work")(lambda: None).enqueue()
     values = ", ".join(f"('{place}', 'work', 'new', '', 7)" for place in ("shop.", "shop.#mail", "shop.##", "#mail"))
 
     upgrade(world, app, f"INSERT INTO dibs_passes (namespace, task, declaration, ordering, position) VALUES {values}")

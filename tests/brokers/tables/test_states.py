@@ -14,7 +14,7 @@ def schema(request):
 
 
 def test_the_drawing_has_the_numbers_of_the_states(schema):
-    tour = schema.partition("THE TABLES")[0]
+    tour = schema[schema.index("A JOB'S LIFE") : schema.index("THE TABLES")]
 
     drawn = {name.upper(): int(number) for number, name in re.findall(r"(-?\d) ([a-z]+)", tour)}
 

@@ -186,7 +186,7 @@ def test_the_rows_grow_with_tasks_plus_queues_and_not_with_deployments(fleet, po
         for first in range(workers):
             fleet.start(app, *queues[first::workers])
 
-    assert count_rows(postgres_world) == [30, 30, 21]  # with the queue "default"
+    assert count_rows(postgres_world) == [30, 30, 20]
     assert {fleet.limit_of(queue=queue) for queue in queues} == {"v2"}
 
 
@@ -212,7 +212,8 @@ def test_each_queue_keeps_its_limit_through_a_migration_also_for_the_role_of_a_t
     for queue, limit in (("a", "a"), ("free", None), ("b", "b")):
         fleet.start(fleet.app(queue, limit and Limit(limit, rate=1), "bulk-*"), queue).close()
     make_older(postgres_world)
-    with postgres_world.node.role() as role:
+    with postgres_world.node.role() as login:
+        role = login.partition(":")[0]
         postgres_world.sql(f"""
             GRANT USAGE ON SCHEMA dibs TO {role};
             GRANT SELECT ON dibs.dibs_tasks TO {role};
@@ -221,8 +222,7 @@ def test_each_queue_keeps_its_limit_through_a_migration_also_for_the_role_of_a_t
 
         assert main(["migrate", "--url", postgres_world.url]) == 0
 
-        with psycopg.connect(postgres_world.url_for(user=role), autocommit=True) as fleet.connection:
+        with psycopg.connect(postgres_world.url_for(user=login), autocommit=True) as fleet.connection:
             limits = [fleet.limit_of(queue=queue) for queue in ("a", "b", "free", "bulk-1", "unknown")]
-        postgres_world.sql(f"DROP OWNED BY {role}")
     assert limits == ["a", "b", None, "b", None]
     assert count_rows(postgres_world)[0] == 1
