@@ -105,8 +105,9 @@ class Upgrade:
 
 
 def with_the_fields_of(model, value):
-    """Return JSON without the fields that later versions have added."""
+    """Return JSON without the fields that later versions have added. Advice may change, so the model's stays."""
     if isinstance(model, dict) and isinstance(value, dict):
+        value = value | {"mend": model.get("mend")}
         return {name: with_the_fields_of(model[name], value[name]) for name in model if name in value}
     if isinstance(model, list) and isinstance(value, list) and len(model) == len(value):
         return list(map(with_the_fields_of, model, value))

@@ -68,7 +68,7 @@ class PostgresNode(PrivateServer):
         """Run a statement as the superuser, and return its rows."""
         with self.connect(database) as connection:
             cursor = connection.execute(statement, parameters)
-            return cursor.fetchall() if cursor.description else []
+            return cursor.fetchall() if cursor.description is not None else []
 
     def start(self):
         """Start the server and wait until it accepts connections. Does nothing if it runs."""
