@@ -13,12 +13,15 @@
 --                                          v     v
 --                                      4 done  3 dead
 --
---   pending    It waits for the inputs of its flow. When they have ended, it is enqueued again, without inputs. If
---              one that it needs is dead, it is stalled, until that one is replayed.
+--   pending    It waits until all inputs of its flow have ended, and is then enqueued as if it had none. If it needs
+--              one that is dead, it is stalled instead, and reported as dead, until that one is replayed.
 --   parked     It is unique, limited or fair. The gate starts it when its time has come and its keys have room.
---   running    A worker holds it under a receipt. After a retry, a snooze, or the stop or death of that worker, it
---              waits again: parked if it has keys, and otherwise delayed or ready. If it fans out, it is pending.
---   dead       It is a dead letter, until a replay enqueues it again or a drop deletes it.
+--   delayed    It waits for its time, or its task is paused. A due job is reported as ready, also a parked one.
+--   running    A worker holds it under a receipt, or `dibs move` does. It waits again after a retry or a snooze, or
+--              if that worker stops or others find it dead: parked if it has keys, and otherwise delayed or ready.
+--              If it fans out, it is pending.
+--   dead       The worker that held it has buried it, as after its last failure or crash, or if it had expired. It
+--              is a dead letter until a replay enqueues it again, or a drop deletes it.
 --   cancelled  State 5, after any state but done and dead. A done or cancelled job is deleted after its `keep`.
 --
 -- THE TABLES, in the order of this file. Each name begins with dibs_.
@@ -93,7 +96,8 @@ CREATE TABLE dibs_states (
 );
 CREATE INDEX dibs_ready ON dibs_states (queue, lane DESC, xid, seq) WHERE state = 0;
 CREATE INDEX dibs_by_due ON dibs_states (state, queue, due, seq) WHERE state IN (1, -1, -2, -3);
-CREATE INDEX dibs_newly_delayed ON dibs_states (queue, xid) WHERE state = 1;
+-- The second condition keeps it from the queries that do not compare `xid`, which would read all delayed jobs in it.
+CREATE INDEX dibs_newly_delayed ON dibs_states (queue, xid) WHERE state = 1 AND xid IS NOT NULL;
 CREATE INDEX dibs_running ON dibs_states (receipt) WHERE state = 2;
 CREATE INDEX dibs_dead ON dibs_states (queue, ended, seq) INCLUDE (error_group) WHERE state = 3;
 CREATE INDEX dibs_holders ON dibs_states (xid) WHERE state = 2 AND keys IS NOT NULL;

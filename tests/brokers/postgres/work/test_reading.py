@@ -5,6 +5,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from dibs.brokers.postgres.clock import ServerClock
+from dibs.brokers.sql.job_table import COUNT_DUE
 from dibs.brokers.tables import queries
 from dibs.ledger.job_info import JobSelection
 from dibs.model.message import now_ms
@@ -12,6 +13,7 @@ from dibs.model.selection import TagFilter
 from dibs.outcome import Dead, Done, Run
 from tests.brokers.postgres.filling import fill
 from tests.support.proxy import Proxy
+from tests.support.sql_tables import ROWS_READ
 from tests.support.waiting import job, receive
 
 _TABLES = ("dibs_calls", "dibs_states", "dibs_finished", "dibs_tags")
@@ -197,3 +199,15 @@ def test_a_backlog_that_is_too_large_to_count_says_so(postgres_world, monkeypatc
     backlog = broker.ledger.backlog()
 
     assert (backlog.counts, backlog.is_cut) == ({("a", "t"): 4, ("b", "u"): 1}, True)
+
+
+def test_the_count_of_due_jobs_reads_none_of_those_that_are_not_due(postgres_world, broker):
+    with postgres_world.connect() as connection:
+        fill(connection, finished=0, waiting=20_000, now=now_ms())
+
+    with broker._engine.session() as session, session.connection.transaction():
+        (before,) = session.connection.execute_verbatim(ROWS_READ).fetchone()
+        count = f"SELECT {COUNT_DUE.replace('dibs_jobs', 'dibs_states')}"
+        assert session.connection.execute(count, {"queue": "mail", "now": now_ms()}).fetchone() == (0,)
+
+        assert session.connection.execute_verbatim(ROWS_READ).fetchone()[0] - before < 20
