@@ -10,6 +10,7 @@ from dibs.brokers import connect, read
 from dibs.brokers.postgres import installer
 from dibs.errors import StoreUnusable
 from dibs.outcome import Done
+from tests.support.older_schemas import make_older_file
 from tests.support.postgres_node import programs
 from tests.support.waiting import job, receive
 from tests.tools.doctor.looking import found, look
@@ -146,6 +147,17 @@ def test_a_dump_of_a_file(file, dump):
         subprocess.run(["bash", "-c", finding.mend], check=True)
     run_a_job(url)
     assert "incomplete-copy" not in found(look(url))
+
+
+def test_a_dump_of_an_older_file_without_its_version(file):
+    make_older_file(file)
+    with closing(sqlite3.connect(file, autocommit=True)) as connection:
+        connection.execute("DELETE FROM dibs_meta")
+    url = f"sqlite:///{file}"
+
+    subprocess.run(["bash", "-c", problems(url)["incomplete-copy"].mend], check=True)
+
+    run_a_job(url)
 
 
 def test_a_file_without_an_index_gets_a_warning(file):

@@ -333,7 +333,7 @@ def test_rows_in_a_state_that_there_is_not_are_counted(world: SqliteWorld) -> No
     world.open().send([job("mail"), job("mail"), job("mail")])
     with closing(sqlite3.connect(world.path, isolation_level=None)) as connection:
         connection.execute("UPDATE dibs_jobs SET state = 17 WHERE seq IN (SELECT min(seq) FROM dibs_jobs)")
-        connection.execute("UPDATE dibs_jobs SET state = -1 WHERE seq IN (SELECT max(seq) FROM dibs_jobs)")
+        connection.execute("UPDATE dibs_jobs SET state = -17 WHERE seq IN (SELECT max(seq) FROM dibs_jobs)")
 
     told = findings(world)["strange-rows"]
     subprocess.run(told.mend, shell=True, check=True)

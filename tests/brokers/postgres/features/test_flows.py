@@ -22,7 +22,7 @@ from tests.conformance.flowing import Mill
 from tests.support.drivers import DRIVERS, connect
 from tests.support.waiting import receive
 
-COUNTS = "SELECT " + ", ".join(f"(SELECT count(*) FROM dibs.dibs_{name})" for name in ("flows", "steps", "inputs"))
+COUNTS = "SELECT " + ", ".join(f"(SELECT count(*) FROM dibs.dibs_{name})" for name in ("flows", "members", "inputs"))
 ONE = Done(b"1")
 
 

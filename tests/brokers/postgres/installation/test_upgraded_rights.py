@@ -1,6 +1,6 @@
 """An upgrade of the schema locks no role out, and gives none a new kind of right.
 
-The older schema is the start of today's. So these tests also hold every object that a later release adds.
+The older schema is a small part of today's. So these tests also hold every object that a later release adds.
 """
 
 import secrets
@@ -13,7 +13,8 @@ from dibs.brokers.postgres.libpq.binding import quote
 from dibs.cli.main import main
 
 KNOWN = installer.objects()
-OLDER = dict(takewhile(lambda each: each[0] != "dibs_queues", KNOWN.items()))
+JOBS = dict(takewhile(lambda each: each[0] != "dibs_queues", KNOWN.items()))
+OLDER = JOBS | {name: KNOWN[name] for name in ("dibs_meta", "dibs_admit", "dibs_installation", "dibs_installation_1")}
 NEWER = KNOWN | {
     "dibs_later": ["CREATE VIEW dibs_later AS SELECT * FROM dibs_calls"],
 }

@@ -4,7 +4,8 @@ Each of those releases added tables and columns, so a file can lack any later on
 the file with a newer one, and left those tables behind when it changed a job.
 
 The file is copied first. The migration runs in the caller's write transaction, so other processes see either the old
-tables or the new ones, and a crash leaves the old ones.
+tables or the new ones, and a crash leaves the old ones. Every step also works on today's tables, because the
+doctor gives the old version to a copy that has lost its own.
 """
 # ruff: noqa: S608 -- built from constants
 
@@ -42,7 +43,7 @@ _ADDED_COLUMNS = (
 _REBUILT = {table: table for table, *_ in RENAMED_COLUMNS} | {"dibs_passes": "dibs_passes"}
 _REBUILT |= {new: old for old, new in RENAMED_TABLES}
 _DROPPED_INDEXES = "dibs_journal_first", "dibs_delayed", "dibs_dead"
-_OLD_WORKERS = "SELECT id, host, pid, boot, lock, queues, slot FROM dibs_workers ORDER BY id"
+_WORKERS = "SELECT id, host, pid, boot, {}, queues, slot FROM dibs_workers ORDER BY id"
 _TAKE_GROUPS = f"""
 UPDATE dibs_jobs SET error_group = found.error_group FROM dibs_letters AS found
 WHERE seq = letter AND ended = died AND state = {DEAD}
@@ -106,7 +107,8 @@ def copy_of(path: Path, version: int) -> Path:
 
 def _refuse_workers(connection: sqlite3.Connection, path: Path) -> None:
     alive, unknown = [], []
-    for worker in starmap(workers.Worker, connection.execute(_OLD_WORKERS).fetchall()):
+    column = "lock" if "lock" in _columns(connection, "dibs_workers") else "liveness"
+    for worker in starmap(workers.Worker, connection.execute(_WORKERS.format(column)).fetchall()):
         with liveness.examine(path.with_name(f"{path.name}-run"), worker) as found:
             if found is liveness.Liveness.ALIVE:
                 alive.append(worker)
@@ -178,6 +180,7 @@ def _rebuild(connection: sqlite3.Connection, old: str, table: str, creation: str
         return
     connection.execute(f"CREATE TABLE dibs_migrating AS SELECT * FROM {old}")
     connection.execute(f"DROP TABLE {old}")
+    connection.execute(f"DROP TABLE IF EXISTS {table}")  # an empty one, from the doctor's repair of an old copy
     connection.execute(creation)
     renamed = {before: after for name, before, after in RENAMED_COLUMNS if name == table}
     kept = {name: new for name in columns if (new := renamed.get(name, name)) in _columns(connection, table)}
