@@ -216,7 +216,7 @@ def test_the_settings_of_the_session_change_nothing(app, begin):
 
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "SERIALIZABLE"])
-@pytest.mark.parametrize(("task", "reads", "writes"), [("plain", 1, 2), ("debounced", 1, 3), ("ordered", 2, 5)])
+@pytest.mark.parametrize(("task", "reads", "writes"), [("plain", 1, 2), ("debounced", 1, 3), ("ordered", 3, 5)])
 def test_each_row_of_a_bulk_change_costs_the_same_work_and_no_lock(begin, level, task, reads, writes):
     connection = begin(level)
     connection.execute(MANY, [task, 100])

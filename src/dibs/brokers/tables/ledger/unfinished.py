@@ -17,7 +17,7 @@ from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.queries import FITS, to_status
 from dibs.brokers.tables.schema import read_time
 from dibs.brokers.tables.states import DUE, QUEUED, RUNNING
-from dibs.ledger.job_info import UNFINISHED, JobSelection, SelectedJob
+from dibs.ledger.job_info import UNFINISHED, JobSelection, SelectedJob, Status
 from dibs.model.error_groups import kind_of
 from dibs.model.headers import FLOW
 from dibs.model.selection import refuse_private, without_values
@@ -49,7 +49,7 @@ def read(
     """See `Ledger.unfinished`, and `queries.scope` for the arguments."""
     statuses = UNFINISHED if selection.statuses is None else UNFINISHED & selection.statuses
     if selection.reason == "dependency":  # stalled jobs
-        statuses = frozenset({"dead"})
+        statuses = frozenset[Status]({"dead"})
     hidden = hidden if selection.queue is None else ()
     wanted = queries.parameters(replace(selection, statuses=statuses), prefix, hidden, now, None) | {
         "has_tags": int(bool(selection.tags)),
