@@ -69,6 +69,7 @@ def test_tags_are_removed_with_their_job(app, work, file):
 def test_every_way_to_search_finds_the_same_jobs(app, work, monkeypatch):
     monkeypatch.setattr(tags, "_NEWEST", 15)
     monkeypatch.setattr(tags, "_TOP", 3)
+    monkeypatch.setattr(queries, "_CHECKED_AT_ONCE", 2)
     monkeypatch.setitem(queries.jobs.__kwdefaults__, "budget", -1)
     jobs = app.enqueue_many(work.prepare(number, number % 3) for number in range(40))
     app.broker.cancel([each.id for each in jobs[::7]])
@@ -81,6 +82,22 @@ def test_every_way_to_search_finds_the_same_jobs(app, work, monkeypatch):
         assert both == [each.id for each in every if each.id in wanted and each.tags["shop"] == "1"]
     assert app.jobs(tags={"shop": 1}, task="other", timeout=0).is_cut
     assert not app.jobs(tags={"shop": 1}, task="other").is_cut
+
+
+def test_a_slow_machine_does_not_cut_a_search_among_a_few_jobs(app, work, monkeypatch):
+    monkeypatch.setitem(queries.jobs.__kwdefaults__, "budget", -1)
+    monkeypatch.setattr(queries, "_GROUP_BUDGET", 0)
+    dead = work.enqueue(0, 1)
+    work.enqueue(1, 1)
+    app.drain()
+    app.task(name="other", tags="shop")(lambda shop: None).enqueue(1)
+    group = app.jobs(status="dead").jobs[0].error_group
+
+    for filters in ({"tags": {"shop": 1}, "task": "work", "status": "dead"}, {"tags": {"shop": 1}}, {}):
+        page = app.jobs(**filters, error=group, timeout=0)
+        assert ([each.id for each in page.jobs], page.next, page.is_cut) == ([dead.id], None, False)
+    page = app.jobs(tags={"shop": 1}, task="work", timeout=0)
+    assert (len(page.jobs), page.next, page.is_cut) == (2, None, False)
 
 
 def test_the_work_of_a_search_does_not_grow_with_the_number_of_jobs(app, work, file):

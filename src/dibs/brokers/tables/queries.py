@@ -443,7 +443,10 @@ def outcomes(
 def _candidates(
     connection: Connection, wanted: dict[str, Any], selection: JobSelection, *, has_tasks: bool
 ) -> Iterator[tuple[int, int | None]]:
-    """Yield positions for the cursor, downwards, each with the `seq` of its job if that is selected."""
+    """Yield positions for the cursor, downwards, each with the `seq` of a selected job or with None.
+
+    None marks a place where the search may stop. One follows each full batch, so a few jobs are searched to the end.
+    """
     if selection.tags:
         yield from _tagged(connection, wanted, selection)
         return
@@ -471,7 +474,8 @@ def _in_group(
         rows = connection.execute(BY_SEQ, (json.dumps([seq for _, seq in batch if seq is not None]),)).fetchall()
         fit = {row.seq for row in starmap(_Summary, rows) if _to_info(row, now=now, prefix="").error_group == group}
         yield from ((position, seq) for position, seq in batch if seq in fit)
-        yield batch[-1][0], None  # the only place to stop, so that no page repeats the work of another
+        if len(batch) == _SCANNED_AT_ONCE:
+            yield batch[-1][0], None  # the only place to stop, so that no page repeats the work of another
 
 
 def _scan(connection: Connection, statement: str, wanted: dict[str, Any]) -> Iterator[tuple[int, int | None]]:
@@ -507,10 +511,12 @@ def _tagged(
     few = _places(connection, wanted | {"before": _END}, selection, counts[rarest])
     numbers = tags.search(connection, rarest, wanted["before"], few)
     while batch := list(islice(numbers, _CHECKED_AT_ONCE)):
-        rows = connection.execute(FITTING_TAGGED, wanted | {"numbers": json.dumps(batch)})
+        rows = connection.execute(FITTING_TAGGED, wanted | {"numbers": json.dumps(batch)}).fetchall()
         for position, seq, headers, task in rows:
-            is_shown = headers and task not in selection.private_tasks
-            yield position, seq if is_shown and tags.match(selection.tags, headers) else None
+            if headers and task not in selection.private_tasks and tags.match(selection.tags, headers):
+                yield position, seq
+        if rows and len(batch) == _CHECKED_AT_ONCE:
+            yield rows[-1][0], None
 
 
 def _places(connection: Connection, wanted: dict[str, Any], selection: JobSelection, most: int) -> list[int] | None:
