@@ -1,7 +1,5 @@
 """The published figures: their titles, and the metric of each."""
 
-from __future__ import annotations
-
 from bench.results import Results
 from bench.system import Kind, Store, System
 from bench.systems import SYSTEMS

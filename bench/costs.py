@@ -1,7 +1,5 @@
 """The processor time per job of a worker and its server, between the ends of two jobs."""
 
-from __future__ import annotations
-
 from bench.figures import Reading
 from bench.processes import Tree
 from bench.rig import MeasurementFailed, Rig

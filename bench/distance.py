@@ -4,8 +4,6 @@ The proxy shares the cores with the fleet that it measures. So unlike `tests.sup
 no faults. A client that stops reading holds up the others.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 import threading

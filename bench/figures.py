@@ -1,7 +1,5 @@
 """Figures: one reading, and what a number of them come to. Pure values that go to and from JSON."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Many workers at a distance from an empty store, ready to be measured. `bench.features.fleet` measures them."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ Runs in each system's own virtual environment, so it needs nothing but the stand
 to import. `bench/records.py` reads what is written here.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import struct

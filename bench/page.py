@@ -1,7 +1,5 @@
 """The generated sections of the manual's benchmarks page, of the README and of the bench's own README."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """The picture: bars for the main figures, as an SVG for light and dark pages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from html import escape
 

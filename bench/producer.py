@@ -6,8 +6,6 @@ APP is a module of `bench/apps/`. Prints one line of JSON: how many were handed 
 mode `spaced`, when each call began.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """What jobs wrote of themselves: which were done, when each began and ended, and how many were lost."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The full report of a run, for a terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 

@@ -1,7 +1,5 @@
 """When the machine has come to rest: a server, and the disk, go on for a while with what they have taken."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """All that a run found, as values that go to JSON and come back."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path

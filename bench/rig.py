@@ -3,8 +3,6 @@
 A scenario opens one for each thing that it measures, so that nothing of the measurement before is left.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -3,8 +3,6 @@
 So a run that is cut off has figures of everything.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime as dt
 import hashlib

@@ -1,7 +1,5 @@
 """What a scenario is: parts that are measured one by one, each giving one or more metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass

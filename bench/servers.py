@@ -1,7 +1,5 @@
 """Private servers, PostgreSQL, RabbitMQ and Redis: started when the first system asks for one, on free ports."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """How fast the machine is at this moment. A virtual machine's cores are slower while its neighbours are busy."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

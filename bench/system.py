@@ -4,8 +4,6 @@ Each file of `bench/systems/` holds one or more of these; `bench/apps/` has the 
 write. A new peer is one file in each of the two, and a line in `bench/systems/__init__.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum

@@ -3,8 +3,6 @@
 Two systems are compared round by round, so that a machine that is slow for a while slows both.
 """
 
-from __future__ import annotations
-
 import statistics
 from dataclasses import dataclass
 

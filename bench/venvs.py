@@ -1,7 +1,5 @@
 """Virtual environments of the bench's own, one for each set of requirements, kept between runs."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

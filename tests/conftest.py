@@ -1,7 +1,5 @@
 """Fixtures that every kind of test shares: private servers, and the worlds."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """What producers and workers import. A module that a process never uses costs it time and memory."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 
@@ -88,6 +86,40 @@ def test_a_supervisor_that_serves_no_metrics_has_no_http_server() -> None:
     assert "dibs.worker.supervisor.broker_client" in modules
     assert modules & (LARGE | {"pika"}) == set()
     assert not any(name.startswith("dibs.metrics") for name in modules)
+
+
+def test_dibs_status_loads_nothing_that_changes_jobs(tmp_path):
+    url = f"sqlite:///{tmp_path}/jobs.db"
+    _modules_after(f"import dibs; dibs.Dibs({url!r}).task(name='t')(lambda: None).enqueue()")
+
+    modules = _modules_after(f"from dibs.cli.main import main; main(['status', '--url', {url!r}])")
+
+    assert "dibs.operations.reports.stuck" in modules
+    assert {"dibs.brokers.sql.transitions", "dibs.brokers.sql.job_table", "dibs.task"} & modules == set()
+    assert len([name for name in modules if name.startswith("dibs.")]) <= 190
+
+
+def test_a_run_of_pytest_that_uses_no_sandbox_does_not_load_it(tmp_path):
+    (tmp_path / "test_it.py").write_text("def test_it(): pass")
+
+    modules = _modules_after(f"import pytest; assert not pytest.main([{str(tmp_path)!r}, '-p', 'no:asyncio'])")
+
+    assert modules & {"dibs.pytest_plugin", "dibs.testing"} == {"dibs.pytest_plugin"}
+
+
+READS_ALL_NAMES = """
+import dibs, dibs.cli.main, dibs.testing, sys
+seen = set()
+while found := {name for name in sys.modules if name.startswith("dibs.")} - seen:
+    seen |= found
+    for module in map(sys.modules.get, found):
+        for name in dir(module):
+            getattr(module, name)
+"""
+
+
+def test_every_lazy_name_can_be_read_as_tools_such_as_freezegun_do():
+    assert "dibs.brokers.rabbitmq.gate.leader.leader" in _modules_after(READS_ALL_NAMES)
 
 
 FORK_DURING_IMPORT = """

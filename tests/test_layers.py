@@ -1,9 +1,7 @@
 """The architecture, held by the import statements: a file of src/dibs imports from its own layer or below.
 
-Imports inside functions and under `TYPE_CHECKING` count like all others.
+Lazy imports count like all others.
 """
-
-from __future__ import annotations
 
 import re
 from collections.abc import Iterable
@@ -238,9 +236,7 @@ def test_a_driver_is_imported_by_its_broker_alone() -> None:
         found
         for found in all_imports()
         for driver, homes in DRIVERS.items()
-        if belongs_to(found.imported, driver)
-        and not any(belongs_to(found.importer, home) for home in homes)
-        and not found.is_for_types  # `enqueue_in` takes the user's own sqlite3.Connection
+        if belongs_to(found.imported, driver) and not any(belongs_to(found.importer, home) for home in homes)
     ]
 
     assert not wrong, "\n".join(map(str, wrong))

@@ -1,7 +1,5 @@
 """The public surface: what `dibs` exports, that each name is explained, and what importing it costs."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import pickle
@@ -101,7 +99,8 @@ def test_a_misspelled_name_is_not_an_attribute() -> None:
 
 def test_the_reports_of_operators_are_imported_at_first_use() -> None:
     code = "import sys, dibs; print(*(module in sys.modules for module in sys.argv[1:]))"
-    modules = {getattr(dibs, name).__module__ for name in set(PUBLIC_NAMES) - set(vars(dibs))}
+    names = "AuditRecord Control ErrorReport FlowInfo Forecast JobStack Schedules Secret Stream TaskReport step"
+    modules = {getattr(dibs, name).__module__ for name in names.split()}
 
     ran = subprocess.run([sys.executable, "-c", code, *modules], capture_output=True, text=True, check=True)
 

@@ -5,8 +5,6 @@
 It leaves nothing outside of that folder.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import tempfile

@@ -5,8 +5,6 @@
 The `dev` extra keeps the versions of `tools/constraints.txt` that fit.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

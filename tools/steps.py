@@ -5,8 +5,6 @@
 The last lines name each failed step and test, its first line of error, and the command that repeats it.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """Adds jobs for BullMQ through its Python client. The worker is `bullmq.cjs`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The jobs of `bench.features.steps`, for every system. Times are those of the monotonic clock."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

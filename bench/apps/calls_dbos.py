@@ -1,7 +1,5 @@
 """Empty steps on DBOS, with the settings of `tokens_dbos.py`. With arguments, the program orders workflows."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

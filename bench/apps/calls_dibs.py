@@ -1,7 +1,5 @@
 """Empty steps on dibs. As a program, it enqueues the jobs."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Celery, with the settings that its documentation gives for work that must not be lost."""
 
-from __future__ import annotations
-
 import os
 
 from celery import Celery

@@ -1,7 +1,5 @@
 """The work of `bench.features.flows` as a chord and a chain of Celery."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import sys

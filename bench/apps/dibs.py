@@ -1,7 +1,5 @@
 """dibs, as its quickstart has it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Dramatiq with publisher confirms."""
 
-from __future__ import annotations
-
 import os
 
 import dramatiq

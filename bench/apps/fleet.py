@@ -3,8 +3,6 @@
 Only an order ever holds a job back, and it has more keys than the fleet has slots. So an idle slot is dibs' loss.
 """
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

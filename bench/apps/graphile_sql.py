@@ -1,7 +1,5 @@
 """Adds jobs for graphile-worker through its SQL function. The worker's files are in `graphile/`."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

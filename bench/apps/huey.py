@@ -1,7 +1,5 @@
 """Huey on SQLite. An enqueue waits for the disk; like those of dibs, its workers do not."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from typing import Any

@@ -3,8 +3,6 @@
 Each kind has an app of its own, because an unused task can change a worker too: an async one starts an event loop.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The imports and the job of a large application, for `bench.features.preload`."""
 
-from __future__ import annotations
-
 import os
 import time
 from importlib import import_module

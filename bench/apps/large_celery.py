@@ -1,7 +1,5 @@
 """The large application on Celery, with its default settings. As a program, it enqueues a number of jobs."""
 
-from __future__ import annotations
-
 import os
 import sys
 

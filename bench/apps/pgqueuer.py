@@ -1,7 +1,5 @@
 """PgQueuer on one asyncpg connection. Run as a program, it is the worker; the argument 1 means one job at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -3,8 +3,6 @@
 python -m bench.apps.pika PREFETCH
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """potatoq, on SQLite and on RabbitMQ."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

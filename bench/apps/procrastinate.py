@@ -1,7 +1,5 @@
 """Procrastinate on psycopg's async pool. Run as a program, it is the worker, with that many jobs at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

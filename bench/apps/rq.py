@@ -1,7 +1,5 @@
 """RQ on a Redis that syncs every write."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ was done and claims the next in one commit; it polls, and it recovers nothing.
     python -m bench.apps.sqlite3
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

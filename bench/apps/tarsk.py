@@ -1,7 +1,5 @@
 """tarsk, the build for RabbitMQ."""
 
-from __future__ import annotations
-
 import os
 
 from tarsk import App

@@ -1,7 +1,5 @@
 """TaskIQ on aio-pika."""
 
-from __future__ import annotations
-
 import os
 
 import uvloop

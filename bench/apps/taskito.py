@@ -1,7 +1,5 @@
 """taskito on SQLite."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The model and the readers of `bench.features.streams`, for every system. Times are those of the monotonic clock."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -4,8 +4,6 @@ These settings were the fastest: workflows on threads and without a queue, write
 readers that listen. With a write for each token, a hundred jobs fall seconds behind.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import os

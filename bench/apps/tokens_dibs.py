@@ -1,7 +1,5 @@
 """Streams of tokens on dibs. As a program, it enqueues the jobs and reads them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -1,7 +1,5 @@
 """All scenarios, in the order in which they are run and shown."""
 
-from __future__ import annotations
-
 from bench.scenario import Scenario
 from bench.scenarios import (
     cpu,

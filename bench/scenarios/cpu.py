@@ -1,7 +1,5 @@
 """The processor time that a queue adds to a job that is too long to share its claim with others."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.costs import cost_per_job, finished

@@ -1,7 +1,5 @@
 """Whether a long queue is a slow one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 

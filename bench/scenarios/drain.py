@@ -1,7 +1,5 @@
 """How fast workers do jobs that do nothing."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from functools import partial

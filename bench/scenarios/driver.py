@@ -3,8 +3,6 @@
 A machine's speed may double from one second to the next, so that figures taken seconds apart don't tell a tenth.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 

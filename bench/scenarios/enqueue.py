@@ -1,7 +1,5 @@
 """How fast jobs are enqueued, by one process, with no worker running."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

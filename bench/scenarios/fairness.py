@@ -1,7 +1,5 @@
 """Whether a worker sits idle while another one hoards."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.figures import Metric, Reading

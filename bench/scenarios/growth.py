@@ -1,7 +1,5 @@
 """Whether a worker and its file grow with the jobs that went through."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

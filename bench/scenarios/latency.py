@@ -1,7 +1,5 @@
 """How soon an idle worker begins, and what it costs while it waits."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

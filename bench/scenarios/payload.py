@@ -1,7 +1,5 @@
 """What larger arguments cost."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """How soon a job starts again when its worker was killed, all of its processes at once."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.figures import Metric, Reading

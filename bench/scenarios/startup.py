@@ -1,7 +1,5 @@
 """How long a program takes to start."""
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import time

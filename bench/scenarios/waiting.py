@@ -1,7 +1,5 @@
 """Many async jobs that wait at the same time in one worker."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """All systems, in the order in which they are shown."""
 
-from __future__ import annotations
-
 from bench.system import System
 from bench.systems import (
     bullmq,

@@ -1,7 +1,5 @@
 """BullMQ on Node.js and Redis."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

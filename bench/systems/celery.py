@@ -1,7 +1,5 @@
 """Celery, on a quorum queue, on a classic queue and on Redis."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 

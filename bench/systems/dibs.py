@@ -1,7 +1,5 @@
 """dibs, on each broker. It is the checkout's own, in the interpreter that runs the bench."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 

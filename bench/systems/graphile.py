@@ -1,7 +1,5 @@
 """graphile-worker on Node, with its batching on."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """litequeue: a queue, and the loop around it that its documentation shows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.system import NO_ASYNC, Kind, Load, Store, System

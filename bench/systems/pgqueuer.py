@@ -1,7 +1,5 @@
 """PgQueuer on asyncpg and uvloop, its fastest setting."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.system import MAIN, Kind, Load, Store, System

@@ -1,7 +1,5 @@
 """Plain pika, at prefetch 1 (the tutorial's) and 100."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.system import Kind, Load, Store, System

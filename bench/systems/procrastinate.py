@@ -1,7 +1,5 @@
 """Procrastinate on PostgreSQL."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.system import MAIN, UNSYNCED_COMMITS, Kind, Load, Store, System

@@ -1,7 +1,5 @@
 """RQ on Redis, for reference: another kind of store."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.system import Kind, Load, Store, System

@@ -1,7 +1,5 @@
 """The bare `sqlite3` module: the floor under everything on SQLite."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.system import NO_ASYNC, Kind, Load, Store, System

@@ -1,7 +1,5 @@
 """tarsk, the build for RabbitMQ. It declares classic queues and offers no other."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.system import Kind, Load, Store, System

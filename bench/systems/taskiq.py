@@ -1,7 +1,5 @@
 """TaskIQ on aio-pika, on a quorum and on a classic queue."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.system import MAIN, Kind, Load, Store, System

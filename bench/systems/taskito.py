@@ -1,7 +1,5 @@
 """taskito on SQLite."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from bench.system import Kind, Load, Store, System

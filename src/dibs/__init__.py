@@ -3,11 +3,8 @@
 PYTEST_DONT_REWRITE: without this marker, pytest warns if dibs was imported before its plugin is loaded.
 """
 
-import typing
-
 from dibs.app import Dibs
 from dibs.brokers.contract import QueueInfo
-from dibs.checkpoint import Checkpoint
 from dibs.current import CurrentJob, current_job
 from dibs.errors import (
     AccessRefused,
@@ -43,13 +40,11 @@ from dibs.errors import (
 )
 from dibs.execution.hooks import JobCall
 from dibs.header import Header
-from dibs.job import Ended, Job, Prepared
 from dibs.ledger.job_info import JobInfo, Page, Progress, RunInfo
 from dibs.ledger.job_info import StepInfo as StepInfo
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.limit import Limit, Unique
 from dibs.model.backoff import Backoff
-from dibs.model.deaths import DeadJob
 from dibs.model.message import Message
 from dibs.model.options import TaskOptions
 from dibs.model.selection import Prefix as Prefix
@@ -70,66 +65,27 @@ from dibs.outcome import (
     Run,
     Snooze,
 )
-from dibs.schedules.rules import Cron, Every
-from dibs.task import Task
 from dibs.version import VERSION as _VERSION
-
-#: The modules of the names that an enqueue does not need. They are imported at first use.
-_LAZY = {
-    "AuditRecord": "ledger.audit",
-    "Chunk": "stream",
-    "Control": "control",
-    "ErrorGroup": "ledger.error_report",
-    "ErrorReport": "ledger.error_report",
-    "FlowBox": "ledger.flow_info",
-    "FlowInfo": "ledger.flow_info",
-    "Forecast": "ledger.forecast",
-    "JobStack": "ledger.stack",
-    "PausedTask": "model.pauses",
-    "Release": "ledger.releases",
-    "ScheduleInfo": "schedules.info",
-    "Schedules": "operations.schedules",
-    "Secret": "secret",
-    "StackFrame": "ledger.stack",
-    "Stream": "stream",
-    "TaskReport": "ledger.task_sums",
-    "TaskStats": "ledger.task_sums",
-    "TickInfo": "schedules.info",
-    "step": "steps",
-}
-#: Submodules that a program can use after a bare `import dibs`. `control` and `operations.schedules` load them all.
-_LAZY_MODULES = ("control", "operations")
-
-if typing.TYPE_CHECKING:
-    from dibs.control import Control
-    from dibs.ledger.audit import AuditRecord
-    from dibs.ledger.error_report import ErrorGroup, ErrorReport
-    from dibs.ledger.flow_info import FlowBox, FlowInfo
-    from dibs.ledger.forecast import Forecast
-    from dibs.ledger.releases import Release
-    from dibs.ledger.stack import JobStack, StackFrame
-    from dibs.ledger.task_sums import TaskReport, TaskStats
-    from dibs.model.pauses import PausedTask
-    from dibs.operations.schedules import Schedules
-    from dibs.schedules.info import ScheduleInfo, TickInfo
-    from dibs.secret import Secret as Secret
-    from dibs.steps import step as step
-    from dibs.stream import Chunk as Chunk
-    from dibs.stream import Stream as Stream
-else:  # a type checker that saw `__getattr__` would accept every misspelled name
-
-    def __getattr__(name: str) -> object:
-        if name in _LAZY_MODULES:
-            __import__("dibs.control")
-            __import__("dibs.operations.schedules")
-            return globals()[name]
-        if name not in _LAZY:
-            raise AttributeError(f"module 'dibs' has no attribute {name!r}")
-        return getattr(__import__(f"dibs.{_LAZY[name]}", fromlist=[name]), name)
-
-    def __dir__() -> list[str]:
-        return sorted({*globals(), *_LAZY})
-
+lazy from dibs.checkpoint import Checkpoint
+lazy from dibs.control import Control
+lazy from dibs.job import Ended, Job, Prepared
+lazy from dibs.ledger.audit import AuditRecord
+lazy from dibs.ledger.error_report import ErrorGroup, ErrorReport
+lazy from dibs.ledger.flow_info import FlowBox, FlowInfo
+lazy from dibs.ledger.forecast import Forecast
+lazy from dibs.ledger.releases import Release
+lazy from dibs.ledger.stack import JobStack, StackFrame
+lazy from dibs.ledger.task_sums import TaskReport, TaskStats
+lazy from dibs.model.deaths import DeadJob
+lazy from dibs.model.pauses import PausedTask
+lazy from dibs.operations.schedules import Schedules
+lazy from dibs.schedules.info import ScheduleInfo, TickInfo
+lazy from dibs.schedules.rules import Cron, Every
+lazy from dibs.secret import Secret as Secret
+lazy from dibs.steps import step as step
+lazy from dibs.stream import Chunk as Chunk
+lazy from dibs.stream import Stream as Stream
+lazy from dibs.task import Task
 
 __version__ = _VERSION
 

@@ -4,8 +4,6 @@
 steps of an enqueue, and `client/state.py` has the state that the other packages use.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 import itertools
@@ -13,7 +11,7 @@ import math
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import TYPE_CHECKING, Any, Literal, Unpack, cast, overload
+from typing import Any, Literal, Unpack, cast, overload
 from uuid import UUID
 
 from msgspec.structs import force_setattr
@@ -28,40 +26,39 @@ from dibs.client.state import AppState, Framework, state_of
 from dibs.current import CurrentJob
 from dibs.errors import BadOption, BadTask, UnknownTask
 from dibs.execution.hooks import Around, Hooks, JobCall
-from dibs.functions.listener import Listener, make_listener, warn_of_parameters
 from dibs.header import Header, name_of
-from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
 from dibs.model import codec
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.backoff import Backoff
-from dibs.model.deaths import DeadJob, DeathHandler
-from dibs.model.lazy_types import lazy_type
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
 from dibs.model.names import check_id, check_queue_name
 from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.model.passwords import sealed
 from dibs.outcome import FannedOut, Outcome
 from dibs.process.deadlines import within
-from dibs.schedules.rules import Cron, Every
-from dibs.task import AnyTask, Task, TaskDecorator, make_task
 from dibs.text import migration_hints, notices
-
-if TYPE_CHECKING:
-    from dibs.control import Control
-    from dibs.embedded.worker import EmbeddedWorker
-    from dibs.execution.runner import Runner
-    from dibs.flows.deadlocks import FindRule
-    from dibs.flows.graph import CallGraph
-    from dibs.functions.keys import KeyRule
-    from dibs.operations.schedules import Schedules
-    from dibs.operations.search import JobFilters
-else:
-    Control = lazy_type("dibs.control", "Control")
-    JobFilters = lazy_type("dibs.operations.search", "JobFilters")
-    Schedules = lazy_type("dibs.operations.schedules", "Schedules")
-    EmbeddedWorker = lazy_type("dibs.embedded.worker", "EmbeddedWorker")
+lazy from dibs.client.deferred import DeferredBroker
+lazy from dibs.control import Control
+lazy from dibs.embedded.worker import EmbeddedWorker
+lazy from dibs.execution.caller_loop import find_caller_loop, on_this_loop
+lazy from dibs.execution.drain import drain
+lazy from dibs.execution.lifespan import as_enqueue_hook, check_call, check_hook
+lazy from dibs.execution.runner import Runner
+lazy from dibs.flows.deadlocks import FindRule
+lazy from dibs.flows.fan_out import fan_out
+lazy from dibs.flows.graph import CallGraph
+lazy from dibs.functions.keys import KeyRule
+lazy from dibs.functions.listener import Listener, make_listener, warn_of_parameters
+lazy from dibs.functions.signature import is_interactive
+lazy from dibs.job import Job, Prepared, check_calls
+lazy from dibs.model.deaths import DeadJob, DeathHandler
+lazy from dibs.operations.schedules import Schedules
+lazy from dibs.operations.search import JobFilters, search_jobs
+lazy from dibs.process.lending import lend
+lazy from dibs.schedules.rules import Cron, Every
+lazy from dibs.task import AnyTask, Task, TaskDecorator, make_task
 
 
 @migration_hints.explain_attributes(migration_hints.APP_ATTRIBUTES)
@@ -217,8 +214,6 @@ class Dibs:
         return register if function is None else register(function)
 
     def _register(self, task: AnyTask, *, is_named: bool) -> AnyTask:
-        from dibs.functions.signature import is_interactive  # noqa: PLC0415 -- keeps `import dibs` light
-
         state = self._app_state
         if (other := state.tasks.get(task.name)) is not None:
             raise BadTask(f"A task named {task.name!r} already exists: {other.function!r}. Give name=.")
@@ -322,16 +317,12 @@ class Dibs:
         return hook
 
     def _accept_hook[F: Callable[..., Any]](self, hook: F, argument: str = "") -> F:
-        from dibs.execution.lifespan import check_hook  # noqa: PLC0415 -- keeps `import dibs` light
-
         check_hook(hook, argument=argument)
         self._app_state.origins.record()
         return hook
 
     def on_stop[F: Callable[..., Any]](self, hook: F) -> F:
         """Run `hook`, sync or `async`, in each executor after its last job. A killed executor does not run it."""
-        from dibs.execution.lifespan import check_call  # noqa: PLC0415 -- keeps `import dibs` light
-
         check_call(hook, "on_stop")
         self._hooks.on_stop.append(self._accept_hook(hook))
         return hook
@@ -379,8 +370,6 @@ class Dibs:
             BadTask: the hook is `async`, or takes neither one argument nor two. An enqueue raises it if the hook
                 returns other headers.
         """
-        from dibs.execution.lifespan import as_enqueue_hook  # noqa: PLC0415 -- keeps `import dibs` light
-
         self._hooks.on_enqueue.append(as_enqueue_hook(hook))
         self._app_state.origins.record()
         return hook
@@ -514,8 +503,6 @@ class Dibs:
                 `AsyncConnection`.
             prepared: results of `task.prepare(...)`.
         """
-        from dibs.process.lending import lend  # noqa: PLC0415 -- keeps `import dibs` light
-
         calls, _ = check_calls(prepared)  # a generator may use the caller's objects, which belong to this thread
         return await lend(connection, notices.from_here(lambda lent: self.enqueue_in(lent, calls)))
 
@@ -589,8 +576,6 @@ class Dibs:
             BadURL, BrokerError: the broker is `memory://`, or refuses this app. An outage is only logged: entering
                 returns after 5 seconds, and the worker keeps trying.
         """
-        from dibs.embedded.worker import EmbeddedWorker  # noqa: PLC0415 -- keeps `import dibs` light
-
         if log not in ("text", "json"):
             raise BadOption(f"log={log!r}: must be 'text' or 'json'.")
         if queue_order not in ("turns", "strict"):
@@ -623,9 +608,6 @@ class Dibs:
         running event loop, the jobs run in another thread. Outside tests, a failure is printed unless your own
         logging takes it.
         """
-        from dibs.execution.caller_loop import find_caller_loop  # noqa: PLC0415 -- a producer does not need asyncio
-        from dibs.execution.drain import drain  # noqa: PLC0415
-
         outcomes: list[Outcome] = []
         drained = frozenset[str]()
         while self.declared() and not (queues := self._app_state.queues.in_use(self.broker)) <= drained:
@@ -645,8 +627,6 @@ class Dibs:
         Sync tasks run in another thread. Jobs do not see the caller's context variables. Cancelling the call requeues
         a running async job, and waits for a running sync one.
         """
-        from dibs.execution.caller_loop import on_this_loop  # noqa: PLC0415 -- keeps `import dibs` light
-
         return await on_this_loop(self.drain)
 
     # Results and operations
@@ -691,8 +671,6 @@ class Dibs:
             BadOption: a filter, the limit or the cursor is invalid.
             BrokerError: the broker failed; `LedgerUnavailable` if it keeps no ledger.
         """
-        from dibs.operations.search import search_jobs  # noqa: PLC0415 -- an enqueue does not need it
-
         timeout = _check_search_timeout(timeout)
         return within(timeout, lambda: search_jobs(self, limit=limit, after=after, timeout=timeout, **filters))
 
@@ -712,15 +690,11 @@ class Dibs:
     @property
     def control(self) -> Control:
         """The operator's commands: list queues and workers, pause, purge, and list, replay or drop dead letters."""
-        from dibs.control import Control  # noqa: PLC0415 -- an enqueue does not need it
-
         return Control(self)
 
     @property
     def schedules(self) -> Schedules:
         """The periodic jobs: declare, add, pause, run, remove and list them."""
-        from dibs.operations.schedules import Schedules  # noqa: PLC0415 -- an enqueue does not need it
-
         return Schedules(self, self._app_state.schedules)
 
     # The registered tasks, hooks and queues
@@ -765,8 +739,6 @@ class Dibs:
         """The broker, with this app's queues declared. It is created at first use."""
         state = self._app_state
         if state.framework is not None and (transaction := state.framework.transactions.current()) is not None:
-            from dibs.client.deferred import DeferredBroker  # noqa: PLC0415 -- keeps `import dibs` light
-
             declared = functools.partial(state.declared_broker, self.namespace)
             broker = cast("Broker", DeferredBroker(state.connection.broker, declared, transaction))
         else:
@@ -832,8 +804,6 @@ def hooks_of(app: Dibs) -> Hooks:
 
 def make_runner(app: Dibs) -> Runner:
     """Return a new `Runner`, which runs the app's jobs in this process."""
-    from dibs.execution.runner import Runner  # noqa: PLC0415 -- a producer does not need it
-
     state = state_of(app)
     return Runner(
         state.tasks,
@@ -851,8 +821,6 @@ def _fan_out(
     app: Dibs, message: Message, result: Any, rule: KeyRule | None, most_bytes: int, *, find_rule: FindRule
 ) -> FannedOut:
     """Return the outcome of a job whose result has placeholders. Its children pass the hooks as in an enqueue."""
-    from dibs.flows.fan_out import fan_out  # noqa: PLC0415 -- only flows need it
-
     enqueuer = Enqueuer(app)
     return fan_out(
         message,
@@ -880,6 +848,4 @@ def _check_search_timeout(timeout: float | None) -> float | None:
 
 
 def _graph_of(calls: Sequence[Prepared[Any]]) -> CallGraph:
-    from dibs.flows.graph import CallGraph  # noqa: PLC0415 -- only flows need it
-
     return CallGraph(calls)

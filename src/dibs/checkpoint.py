@@ -1,7 +1,5 @@
 """A value that a job keeps from one run to the next. See `dibs.execution.checkpoints` for a running job."""
 
-from __future__ import annotations
-
 from typing import Generic, TypeVar
 
 from dibs.errors import UsageError

@@ -1,7 +1,5 @@
 """`app.control`: the operator's commands as Python calls. The command line and the dashboard use them too."""
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 import inspect
@@ -18,7 +16,6 @@ from dibs.brokers.contract import Broker, QueueInfo, known_queues
 from dibs.client.guard import guarded_methods
 from dibs.client.state import App, state_of, view_of
 from dibs.errors import BadOption, UnknownQueue
-from dibs.job import Job
 from dibs.ledger.audit import AuditRecord
 from dibs.ledger.error_report import ErrorReport
 from dibs.ledger.flow_info import FlowInfo
@@ -30,23 +27,24 @@ from dibs.model.message import now_ms
 from dibs.model.names import check_queue_name, is_family
 from dibs.model.pauses import PausedTask
 from dibs.model.selection import EVERY, Selection
-from dibs.operations.actions import impact
 from dibs.operations.actions.audit import as_one_action, count_others, counted, describe_filters, read_audit, record
-from dibs.operations.actions.cancelling import cancel
-from dibs.operations.actions.forgetting import check_saved, find_saved, read_names
-from dibs.operations.actions.purging import purge
-from dibs.operations.actions.rescheduling import pause_task, resume_task, spread
-from dibs.operations.actions.retry_now import retry
-from dibs.operations.flows.report import list_flows, read_flow
-from dibs.operations.limits import resume_limit
-from dibs.operations.reports.errors import find_errors
-from dibs.operations.reports.forecast import forecast_queues
-from dibs.operations.reports.stack import read_stack
 from dibs.operations.reports.status import PingResult, gather_app_status, gather_status
-from dibs.operations.reports.task_report import report_tasks
 from dibs.operations.search import DeadFilters, JobFilters, Moment, check_limit, check_text, select_dead
 from dibs.outcome import DeadLetter
 from dibs.text import migration_hints
+lazy from dibs.job import Job
+lazy from dibs.operations.actions import impact
+lazy from dibs.operations.actions.cancelling import cancel
+lazy from dibs.operations.actions.forgetting import check_saved, find_saved, read_names
+lazy from dibs.operations.actions.purging import purge
+lazy from dibs.operations.actions.rescheduling import pause_task, resume_task, spread
+lazy from dibs.operations.actions.retry_now import retry
+lazy from dibs.operations.flows.report import list_flows, read_flow
+lazy from dibs.operations.limits import resume_limit
+lazy from dibs.operations.reports.errors import find_errors
+lazy from dibs.operations.reports.forecast import forecast_queues
+lazy from dibs.operations.reports.stack import read_stack
+lazy from dibs.operations.reports.task_report import report_tasks
 
 
 class RetryFilters(TypedDict, total=False):

@@ -1,12 +1,14 @@
 """The running job, as its task and the hooks around it see it."""
 
-from __future__ import annotations
+from __future__ import annotations  # or a field would import its lazy class
 
 import datetime as dt
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence, Sized
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
+lazy from concurrent.futures import Future
+lazy from copy import deepcopy
 
 import msgspec
 
@@ -14,18 +16,11 @@ from dibs.errors import BadOption, UsageError
 from dibs.model.amounts import check_number
 from dibs.model.checkpoints import count_snoozes
 from dibs.model.headers import TICK, user_headers
-from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message, enqueue_time, to_datetime
 from dibs.model.options import Policy, find_snooze
 from dibs.outcome import Retry
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future  # it imports logging, and `import dibs` must be fast
-
-    from dibs.model.arguments import Parameters
-    from dibs.model.journal_writer import FinishedStep, JournalWriter
-else:
-    Parameters = lazy_type("dibs.model.arguments", "Parameters")
+lazy from dibs.model.arguments import Parameters, read_arguments
+lazy from dibs.model.journal_writer import FinishedStep, JournalWriter
 
 #: The largest amount of progress. JSON parsers lose precision above it.
 _LARGEST_AMOUNT = 2.0**53
@@ -231,8 +226,6 @@ class CurrentJob(msgspec.Struct, frozen=True):
     @property
     def headers(self) -> dict[str, Any]:
         """A copy of the headers from `on_enqueue`, `using(headers=...)` or the sender of a raw message."""
-        from copy import deepcopy  # noqa: PLC0415 -- keeps `import dibs` light
-
         return deepcopy(user_headers(self._message.headers))
 
     @property
@@ -312,8 +305,6 @@ class CurrentJob(msgspec.Struct, frozen=True):
 
 def arguments_of(message: Message, signature: Parameters | None) -> dict[str, Any]:
     """Decode a job's arguments for a hook."""
-    from dibs.model.arguments import read_arguments  # noqa: PLC0415 -- few hooks need it
-
     return read_arguments(message, signature)
 
 

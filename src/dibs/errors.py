@@ -35,12 +35,10 @@
 `BaseException` instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 
 from dibs.model.message import Delivery
-from dibs.model.tracebacks import cause_class, error_class, member_gists, outer_gist, raised_in
+lazy from dibs.model.tracebacks import cause_class, error_class, member_gists, outer_gist, raised_in
 
 
 class DibsError(Exception):

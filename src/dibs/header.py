@@ -1,7 +1,5 @@
 """`Header`: names a header of the job where an option otherwise names a parameter."""
 
-from __future__ import annotations
-
 from dibs.errors import BadOption
 from dibs.model.headers import PREFIX
 

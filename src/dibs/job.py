@@ -4,13 +4,13 @@
 `Ended` tells a job of a flow how one of its inputs ended.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, assert_never, cast
+from typing import Any, Generic, Literal, TypeVar, assert_never, cast
+lazy import asyncio
+lazy from concurrent.futures import Future
 
 import msgspec
 
@@ -40,7 +40,6 @@ from dibs.ledger.job_info import Depth, Ending, JobInfo, Status
 from dibs.model.amounts import check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.codec import CallMark
-from dibs.model.lazy_types import LazyGeneric
 from dibs.model.message import Message
 from dibs.model.options import Options
 from dibs.model.sizes import check_batch
@@ -49,18 +48,11 @@ from dibs.process.deadlines import within
 from dibs.process.threads import in_thread, wrap_future
 from dibs.system.forks import PID
 from dibs.text import migration_hints
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from dibs.client.chunks import AsyncChunkIterator, ChunkIterator
-    from dibs.client.streams import Reader
-    from dibs.ledger.ledger import Ledger
-    from dibs.stream import Stream
-else:
-    AsyncChunkIterator = LazyGeneric("dibs.client.chunks", "AsyncChunkIterator")
-    ChunkIterator = LazyGeneric("dibs.client.chunks", "ChunkIterator")
-    Stream = LazyGeneric("dibs.stream", "Stream")
+lazy from dibs.client.chunks import AsyncChunkIterator, ChunkIterator
+lazy from dibs.client.placeholder import Placeholder
+lazy from dibs.client.streams import Reader, cursor_of
+lazy from dibs.ledger.ledger import Ledger
+lazy from dibs.stream import Stream
 
 #: Seconds between two reads of a record that is late.
 _PAUSE = 0.05
@@ -155,8 +147,6 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
             ResultNotKept: some items are gone. The iterator may raise it too.
             BrokerError: see `status`.
         """
-        from dibs.client.chunks import ChunkIterator  # noqa: PLC0415 -- keeps `import dibs` light
-
         return ChunkIterator(self._reader(stream, after, timeout).open(), stream)
 
     def result(self, timeout: float | None = None) -> R_co:
@@ -214,8 +204,6 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         self, stream: Stream[T], *, after: str | None = None, timeout: float | None = None
     ) -> AsyncChunkIterator[T]:
         """Do as `stream`, for `async for`. A reader that waits blocks neither the event loop nor a thread."""
-        from dibs.client.chunks import AsyncChunkIterator  # noqa: PLC0415 -- keeps `import dibs` light
-
         return AsyncChunkIterator(await self._reader(stream, after, timeout).aopen(), stream)
 
     async def acancel(self) -> Literal["cancelled", "requested", "over"]:
@@ -247,8 +235,6 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         return found
 
     def _reader[T](self, stream: Stream[T], after: str | None, timeout: float | None) -> Reader:
-        from dibs.client.streams import Reader, cursor_of  # noqa: PLC0415 -- keeps `import dibs` light
-
         timeout = _check_timeout(timeout)
         return Reader(self._source, cursor_of(self.id, stream, after), timeout=timeout, unknown=self._unknown)
 
@@ -275,8 +261,6 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
             waiting.cancel()  # the caller may have been interrupted, as by Ctrl-C
 
     async def _await_end(self, timeout: float | None) -> Ending | None:
-        import asyncio  # noqa: PLC0415 -- slow to import, and a running loop has already loaded it
-
         waiting, limit = _Wait(lambda: self._watch(timeout)), asyncio.timeout(timeout)
         reporting = asyncio.create_task(self._areport())
         try:
@@ -307,8 +291,6 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
 
     async def _areport(self) -> None:
         """Check for a consumer in a separate asyncio task, so that busy threads cannot delay the result."""
-        import asyncio  # noqa: PLC0415 -- see `_await_end`
-
         for pause in _pauses():
             await asyncio.sleep(pause)
             if await in_thread(within, 0, self._report):
@@ -325,8 +307,6 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         return unserved.explain(self._broker, self.id, self.queue)
 
     async def _aexplain(self) -> str:
-        import asyncio  # noqa: PLC0415 -- see `_await_end`
-
         try:
             return await asyncio.wait_for(in_thread(within, 0, self._explain), unserved.TIMEOUT)
         except TimeoutError, BrokerError:  # all threads are busy, or the broker was never reached
@@ -496,8 +476,6 @@ class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
         Raises:
             BadOption: the task is private.
         """
-        from dibs.client.placeholder import Placeholder  # noqa: PLC0415 -- keeps `import dibs` light
-
         if self.message.is_private:
             raise BadOption(
                 f"Task {self.message.task} is private, so its result is not stored and cannot be passed on. To wait "
@@ -508,8 +486,6 @@ class Prepared(msgspec.Struct, Generic[R_co], frozen=True, gc=False):
     @property
     def ended(self) -> Ended[R_co]:
         """A placeholder like `output` that waits for any end, also a failure, and becomes an `Ended`."""
-        from dibs.client.placeholder import Placeholder  # noqa: PLC0415 -- keeps `import dibs` light
-
         return cast("Ended[R_co]", Placeholder(self, must_succeed=False))
 
 

@@ -1,7 +1,5 @@
 """`Limit` and `Unique`: the options that decide when jobs with the same key may start."""
 
-from __future__ import annotations
-
 import copy
 import datetime as dt
 import math

@@ -9,8 +9,6 @@ The names follow OpenTelemetry's semantic conventions for messaging. The context
 W3C `traceparent` and `tracestate`, on every broker, so traces continue in programs in other languages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 

@@ -1,7 +1,5 @@
 """The outcomes of a run, and the exceptions by which a task asks for one. Brokers only record outcomes."""
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 from typing import Any, Literal

@@ -1,4 +1,7 @@
-"""The pytest plugin. It provides the fixture `dibs_sandbox`, and leaves tests that do not request it alone."""
+"""The pytest plugin. It provides the fixture `dibs_sandbox`, and leaves tests that do not request it alone.
+
+It has no `lazy` import, because each run of pytest reads all names of a plugin and the annotations of its fixtures.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ def dibs_sandbox(_dibs_sandbox: Sandbox) -> Sandbox:
 def _dibs_sandbox(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     """Open the sandbox. This is separate, because a project's override of `dibs_sandbox` may need other fixtures."""
     from dibs.model.tracebacks import gist  # noqa: PLC0415
-    from dibs.testing import Sandbox  # noqa: PLC0415 -- pytest loads this plugin in every run
+    from dibs.testing import Sandbox  # noqa: PLC0415
 
     with Sandbox() as sandbox:
         yield sandbox

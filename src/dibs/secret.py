@@ -3,8 +3,6 @@
 Error reports such as Sentry's show the variables of each frame. So a frame that raises has no key and no plain text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any, Generic, TypeVar, final

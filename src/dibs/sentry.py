@@ -4,15 +4,15 @@ An exception is reported from its run, with its stack and breadcrumbs. Other dea
 an `on_dead` task, so the report survives the worker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from contextvars import ContextVar
 from functools import cache, partial, wraps
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
+
+lazy from sentry_sdk.types import Event, Hint
 
 from dibs.app import Dibs, hooks_of
 from dibs.current import RUNNING, CurrentJob, current_job, message_of, watch_here
@@ -32,8 +32,6 @@ except ModuleNotFoundError as missing:
         f"The Sentry SDK is not installed. Install it: {install_command('sentry')}", name=missing.name
     ) from missing
 
-if TYPE_CHECKING:
-    from sentry_sdk.types import Event, Hint
 
 _TASK = "dibs.sentry.report"
 #: The run's isolation scope and current scope. Whether a failure is final is decided after they have ended.

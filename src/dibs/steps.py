@@ -1,7 +1,5 @@
 """The decorator of a function whose result a job keeps. See `dibs.execution.steps` for a running job."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable, Sequence

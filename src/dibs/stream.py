@@ -1,7 +1,5 @@
 """A job's output, which any process can read while the job runs. See `dibs.client.streams` for the readers."""
 
-from __future__ import annotations
-
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 

@@ -1,11 +1,9 @@
 """A task: a registered function, and how its calls become messages. It knows neither the app nor the broker."""
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, Literal, Never, ParamSpec, Protocol, TypeVar, overload
+from typing import Any, Generic, Literal, Never, ParamSpec, Protocol, TypeVar, overload
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -28,22 +26,18 @@ from dibs.model.headers import (
     TIMEOUT,
 )
 from dibs.model.keyring import KEYRING
-from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
 from dibs.model.names import check_task_name
 from dibs.model.options import Options, Policy
 from dibs.model.tags import check_tag_name, make_tags
 from dibs.process.threads import in_thread
 from dibs.text import migration_hints, notices
-
-if TYPE_CHECKING:
-    from dibs.flows.inputs import After
-    from dibs.functions.keys import KeyRule
-    from dibs.functions.signature import Selector, Signature
-    from dibs.model.key_headers import KeyHeaders
-else:
-    Selector = lazy_type("dibs.functions.signature", "Selector")
-    Signature = lazy_type("dibs.functions.signature", "Signature")
+lazy from dibs.flows.inputs import After, Inputs, explain_mistake, read_after
+lazy from dibs.functions.decorated import make_signature
+lazy from dibs.functions.key_parts import with_draft
+lazy from dibs.functions.keys import KeyRule
+lazy from dibs.functions.signature import Selector, Signature, check_function, is_async, task_name
+lazy from dibs.model.key_headers import KeyHeaders
 
 P = ParamSpec("P")
 #: The type that a direct call returns. For an `async` function, it is the coroutine.
@@ -233,8 +227,6 @@ class Task(Generic[P, C, R]):
             _check_debounce(debounce)
             copied._overrides = {**copied._overrides, NO_DEBOUNCE: True}
         if after is not None:
-            from dibs.flows.inputs import read_after  # noqa: PLC0415 -- only flows need it
-
             copied._after = self._after + read_after(after)
         has_key = copied._key_rule is not None and copied._key_rule.own_key is not None
         own = [*changed, *(f"tag={name}" for name in copied._tags), *["key"] * has_key]
@@ -298,8 +290,6 @@ class Task(Generic[P, C, R]):
         return self.options.make_template(content_type="application/json", task=self.name, headers=headers)
 
     def _make_key_rule(self, unique: object = None, limit: object = None, fair: object = None) -> KeyRule:
-        from dibs.functions.keys import KeyRule  # noqa: PLC0415 -- only gated tasks need it
-
         rule = KeyRule(
             namespace=self._namespace, task=self.name, signature=self.signature, is_private=self.options.private
         )
@@ -307,8 +297,6 @@ class Task(Generic[P, C, R]):
 
     @functools.cached_property
     def _key_headers(self) -> KeyHeaders:
-        from dibs.model.key_headers import KeyHeaders  # noqa: PLC0415 -- only gated tasks need it
-
         return KeyHeaders(self._declared_headers, self._key_rule.headers.named if self._key_rule else ())
 
     def _message(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message | None:
@@ -330,8 +318,6 @@ class Task(Generic[P, C, R]):
         return self._with_tags(message, args, kwargs) if is_tagged else message
 
     def _prepare_waiting(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Prepared[R]:
-        from dibs.flows.inputs import Inputs  # noqa: PLC0415 -- only flows need it
-
         inputs = Inputs(self._after)
         try:
             call, received = self.signature.encode_with(args, kwargs, inputs)
@@ -356,8 +342,6 @@ class Task(Generic[P, C, R]):
 
     def _with_tags(self, message: Message, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Message:
         if self._tag_headers:
-            from dibs.functions.key_parts import with_draft  # noqa: PLC0415 -- few tasks need it
-
             message = with_draft(message, tags=[name for name in self._tag_headers if name not in self._tags])
         return self._tagged(message, args, kwargs) if self._select_tags or self._tags else message
 
@@ -373,8 +357,6 @@ class Task(Generic[P, C, R]):
 
 
 def _add_advice(error: BadArguments, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
-    from dibs.flows.inputs import explain_mistake  # noqa: PLC0415 -- only a refused call needs it
-
     error.args = (f"{error}{explain_mistake([*args, *kwargs.values()])}",)
 
 
@@ -429,9 +411,6 @@ def make_task(
         BadName, BadOption: the name, a tag, `unique`, `limit` or `fair` is invalid.
         SecretError: `DIBS_SECRET_KEYS` has an invalid key.
     """
-    from dibs.functions.decorated import make_signature  # noqa: PLC0415 -- slow import
-    from dibs.functions.signature import check_function, is_async, task_name  # noqa: PLC0415
-
     check_function(function)
     KEYRING.ids()  # an invalid key stops a program at its start, not at its first secret
     chosen = check_task_name(task_name(function) if name is None else name)

@@ -1,7 +1,5 @@
 """Paused tasks, early retries and replays with a rate, on every broker."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Broker URLs: what is read, what is refused, and that no password is ever shown."""
 
-from __future__ import annotations
-
 import traceback
 from typing import Any
 from urllib.parse import quote

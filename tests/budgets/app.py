@@ -1,7 +1,5 @@
 """A task that does nothing, and a program that hands it over: `python -m tests.budgets.app one|many COUNT`."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """A producer and a worker, as programs that are watched."""
 
-from __future__ import annotations
-
 import os
 import sys
 

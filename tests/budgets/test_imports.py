@@ -1,7 +1,5 @@
 """What programs load: what is imported for nothing takes memory and time on every start."""
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

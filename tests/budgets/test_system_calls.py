@@ -1,7 +1,5 @@
 """What a job costs a real producer and a real worker, in system calls as strace counts them."""
 
-from __future__ import annotations
-
 import subprocess
 from collections import Counter
 from pathlib import Path

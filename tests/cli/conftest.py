@@ -1,7 +1,5 @@
 """A shell for the tests of the command line: real processes, in a directory with an app of its own."""
 
-from __future__ import annotations
-
 import atexit
 import functools
 import json

@@ -1,7 +1,5 @@
 """Starts a worker with `--metrics`, and reads its metrics over HTTP."""
 
-from __future__ import annotations
-
 import re
 import socket
 import urllib.error

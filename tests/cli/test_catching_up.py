@@ -1,7 +1,5 @@
 """The bar that a command shows while it takes in what was recorded."""
 
-from __future__ import annotations
-
 import io
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """`dibs chaos` on the command line: what can't be is refused at once, in one line. What it does: tests/crash/."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.cli.conftest import Shell

@@ -1,7 +1,5 @@
 """`dibs dead`: what it shows, what it puts back and destroys, and when it doesn't."""
 
-from __future__ import annotations
-
 import base64
 import datetime as dt
 import json

@@ -1,7 +1,5 @@
 """`dibs doctor`: what it prints, its exit codes, and that it changes nothing."""
 
-from __future__ import annotations
-
 import signal
 
 from tests.cli.conftest import TASKS, Shell

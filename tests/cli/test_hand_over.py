@@ -1,7 +1,5 @@
 """`dibs send` and `dibs enqueue`: what they hand over, and what they refuse."""
 
-from __future__ import annotations
-
 import uuid
 
 import pytest

@@ -1,7 +1,5 @@
 """Help: it is there for every command, and costs next to nothing."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """`dibs jobs` and `dibs job`: what became of whom."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """`dibs worker --metrics`: what a scraper and a prober get while jobs run, and what they can't do to the worker."""
 
-from __future__ import annotations
-
 import signal
 import socket
 import urllib.error

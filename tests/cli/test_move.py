@@ -1,7 +1,5 @@
 """`dibs move` at the command line. What it does to jobs is tested in `tests/crash/test_moving.py`."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace

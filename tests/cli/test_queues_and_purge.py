@@ -1,7 +1,5 @@
 """`dibs queues` and `purge`: what they show, what they destroy, and when they don't."""
 
-from __future__ import annotations
-
 import datetime as dt
 import json
 import os

@@ -1,7 +1,5 @@
 """The commands on RabbitMQ: the same words, and '-' where it can't count."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pika

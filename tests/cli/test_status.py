@@ -1,7 +1,5 @@
 """`dibs status` and the snapshot of `dibs top`: what scripts and probes get."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import msgspec

@@ -1,7 +1,5 @@
 """`dibs cancel`, `pause`, `resume`, `workers` and `queues --watch`."""
 
-from __future__ import annotations
-
 import datetime as dt
 import os
 import pty

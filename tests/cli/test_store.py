@@ -1,7 +1,5 @@
 """A database that can't be used: what a user is told."""
 
-from __future__ import annotations
-
 import sqlite3
 
 import pytest

@@ -1,7 +1,5 @@
 """`dibs worker` from the outside: its options, its ends, and what it keeps to itself."""
 
-from __future__ import annotations
-
 import json
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Asking the ledger, and doing what an owner does that is asked to cancel: what several of these tests need."""
 
-from __future__ import annotations
-
 import select
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """A consumer, with what it holds and what it has settled."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dibs.brokers.contract import Consumer

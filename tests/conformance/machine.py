@@ -1,7 +1,5 @@
 """What producers, workers, operators and accidents do to a broker, in any order, and to the model of it."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import sys

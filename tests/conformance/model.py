@@ -3,8 +3,6 @@
 Jobs are told apart by their bodies: where a broker can't refuse duplicates, an id may be there twice.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Iterator
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Nothing is dropped: what is set aside can be seen, replayed and dropped (P7)."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Delays live in the broker."""
 
-from __future__ import annotations
-
 import select
 import time
 

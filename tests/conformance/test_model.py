@@ -6,8 +6,6 @@ which job is handed out next is the broker's choice, and it can't be told to mak
 For a long run with new seeds, `DIBS_MODEL_RUNS=50 pytest tests/conformance/test_model.py` tries 50 times as many.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

@@ -1,7 +1,5 @@
 """Sending: what `send` promises (P1)."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

@@ -1,7 +1,5 @@
 """Receiving and settling: one owner at a time, receipts that fence (P2, P6)."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """A stage for crash tests: an app, its broker, a file of evidence, and any number of real workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

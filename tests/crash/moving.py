@@ -1,7 +1,5 @@
 """A route for the tests of `dibs move`: two stores with the same namespace, and real movers between them."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

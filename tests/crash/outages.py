@@ -1,7 +1,5 @@
 """What must hold after an outage of RabbitMQ: jobs are done, logs are short, and errors came in time."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

@@ -1,7 +1,5 @@
 """An app without coroutines: its functions run on the main thread of their executor."""
 
-from __future__ import annotations
-
 import logging
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """Tasks that hang in different ways. Each names a file that it creates just before, and that it never reads."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import operator

@@ -1,7 +1,5 @@
 """The app that strangers' messages are sent to: each run that ended well leaves the digest of its body."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime as dt
 import hashlib

@@ -1,7 +1,5 @@
 """The app that the crash tests run: its tasks leave evidence in a file, and misbehave on demand."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """Whatever strangers send, the worker goes on, and every message is either run or dead (P7, P9)."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -4,8 +4,6 @@ What a producer was told is stored is done in the end; else it got a clear error
 before goes on by itself, and says little meanwhile. Clusters are in `test_rabbit_cluster.py`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import subprocess

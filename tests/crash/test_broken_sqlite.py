@@ -1,7 +1,5 @@
 """A database file that breaks under producers and workers: clear errors, nothing lost, work goes on when mended."""
 
-from __future__ import annotations
-
 import os
 import re
 import resource

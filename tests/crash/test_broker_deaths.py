@@ -1,7 +1,5 @@
 """The broker itself is killed: what was confirmed is there, and workers come back by themselves (P1, P2)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack

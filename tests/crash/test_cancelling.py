@@ -1,7 +1,5 @@
 """Cancelling jobs that wait, run, or ignore it; and what running jobs say of themselves. With real workers."""
 
-from __future__ import annotations
-
 import random
 import time
 from pathlib import Path

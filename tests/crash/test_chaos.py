@@ -1,7 +1,5 @@
 """`dibs chaos`, the real thing: everything is killed again and again, and nothing is lost (P1, P2, P3, P7, P8)."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Deaths of executors and workers, by SIGKILL, in the middle of a job (P2, P3, P8)."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import os

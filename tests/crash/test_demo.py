@@ -1,7 +1,5 @@
 """`dibs demo`, the real thing: its exit code, and the figures of its table."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """What is not started in time is set aside, with real workers: `expires=` alone and with a delay."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Fair dispatch: no idle worker waits for what a busy one holds (P5)."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.crash.conftest import Stage

@@ -1,7 +1,5 @@
 """What was only handed back is nobody's fault: it is no suspect, and never dead with reason `crashed`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from dibs import Dibs

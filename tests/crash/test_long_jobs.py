@@ -1,7 +1,5 @@
 """Jobs that run for long: with the GIL held, and beyond the server's consumer_timeout (P4)."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """`dibs move`: what arrives, what can stand in the way, and that all of it is in the one place or in the other."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -1,7 +1,5 @@
 """`dibs move`, killed again and again, while producers and workers are at work on both sides."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """`--preload`: executors that a template forks. `DIBS_TEST_PRELOAD=1` runs the other crash tests that way too."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,7 +1,5 @@
 """`--preload` with an import that leaves connections, locks and random generators behind."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

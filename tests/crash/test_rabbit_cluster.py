@@ -1,7 +1,5 @@
 """A cluster of three nodes that are killed under load: others take over, and nothing is lost (P1, P2)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack, closing

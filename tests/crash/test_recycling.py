@@ -1,7 +1,5 @@
 """`--max-memory` and `--max-jobs`: an executor is replaced between jobs."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.crash.conftest import Stage, on_one_database

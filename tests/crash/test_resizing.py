@@ -1,7 +1,5 @@
 """SIGTTIN and SIGTTOU: an executor more, an executor fewer; nothing that runs is disturbed."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

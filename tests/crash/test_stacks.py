@@ -1,7 +1,5 @@
 """`dibs stack` and `app.control.stack`, with real workers whose jobs hang."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import closing

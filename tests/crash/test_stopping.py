@@ -1,7 +1,5 @@
 """How a worker ends: SIGTERM, grace, a second signal, a burst, a reload, an app that can't be imported."""
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -1,7 +1,5 @@
 """`timeout=`: asked nicely first, then the executor is ended; nobody else pays for it."""
 
-from __future__ import annotations
-
 from tests.crash.conftest import Stage, on_one_database
 from tests.support.waiting import until
 

@@ -1,7 +1,5 @@
 """A job's spans in real workers: one trace from who handed it over to each of its runs, on each broker."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

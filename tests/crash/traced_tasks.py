@@ -1,7 +1,5 @@
 """An app whose spans go to a file, as lines of JSON."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """One browser for all of these tests, and scenes for a dashboard to show."""
 
-from __future__ import annotations
-
 import functools
 import shutil
 from collections.abc import Iterator

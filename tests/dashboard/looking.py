@@ -1,7 +1,5 @@
 """Looking at a page as somebody would: in light, in the dark, on a phone; with eyes for what must not be."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Literal

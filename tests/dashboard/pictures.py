@@ -1,7 +1,5 @@
 """Makes the pictures in docs/img, of an hour in a shop that is made up: `python -m tests.dashboard.pictures`."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

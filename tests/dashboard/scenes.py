@@ -1,7 +1,5 @@
 """What a dashboard is shown: jobs in every state, made by the broker's own calls."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

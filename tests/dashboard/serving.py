@@ -1,7 +1,5 @@
 """A dashboard that is served from a thread of the test, and a browser's pages on it."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

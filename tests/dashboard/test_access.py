@@ -1,7 +1,5 @@
 """Who may look and who may write, as requests that no browser would make."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

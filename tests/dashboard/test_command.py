@@ -1,7 +1,5 @@
 """`dibs dashboard` as a user starts it: where it listens, whom it lets in, how it ends."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from pathlib import Path

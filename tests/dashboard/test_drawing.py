@@ -1,7 +1,5 @@
 """What pictures are made of: numbers in words, minutes in charts, runs in lanes, a life in parts."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Requests that make no sense: each is answered with 4xx and a line that says why, and nothing of it is logged."""
 
-from __future__ import annotations
-
 import logging
 import socket
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A page that is left open for long: neither the browser nor the server has more after many news than after a few."""
 
-from __future__ import annotations
-
 import gc
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A page that stays open: news come without a reload, the broker goes and comes back, and nothing is disturbed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

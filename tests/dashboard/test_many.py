@@ -1,7 +1,5 @@
 """A hundred thousand jobs: pages stay as long as they are, lead on to older ones, and find one by its id."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

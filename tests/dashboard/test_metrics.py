@@ -1,7 +1,5 @@
 """`/metrics` of the dashboard, as Prometheus reads it."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """A dashboard inside another application: under a path of its own, it finds its pages, files and forms."""
 
-from __future__ import annotations
-
 import httpx
 from playwright.sync_api import Browser, expect
 from starlette.applications import Starlette

@@ -1,7 +1,5 @@
 """Each page in a real browser: empty, with a job in every state, and with content that attacks it."""
 
-from __future__ import annotations
-
 import re
 import time
 from urllib.parse import quote

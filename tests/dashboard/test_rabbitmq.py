@@ -1,7 +1,5 @@
 """The dashboard on RabbitMQ: the same pages, and a server that is killed while one is open."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

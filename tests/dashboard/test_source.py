@@ -1,7 +1,5 @@
 """How the queues are counted: once for pages that are asked for together, and at the side where it takes long."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The poller that all viewers share: it works for those who look, once for all of them, and keeps nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """`examples/stdlib_census.py` on a part of the standard library."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -8,7 +8,6 @@ from contextlib import closing, contextmanager
 import pytest
 
 from dibs import BadTask, Dibs, Every, TaskOptions, current_job
-from dibs.model import arguments
 from dibs.model.message import Message
 from tests.docs.reader import DOCS, blocks
 
@@ -98,7 +97,7 @@ def test_the_error_of_a_hook_with_the_call_names_it(app):
 
 def test_arguments_are_decoded_only_when_they_are_read(app, calls, monkeypatch):
     reads = []
-    monkeypatch.setattr(arguments, "read_arguments", lambda message, _: reads.append(message.id))
+    monkeypatch.setattr("dibs.current.read_arguments", lambda message, _: reads.append(message.id))
     app.around(contextmanager(lambda job: (yield)))
     work = app.task(name="work")(lambda reads: reads and current_job().arguments)
 

@@ -1,7 +1,5 @@
 """`app.drain()`: the worker of a test."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The hooks around an executor's life: their order, and that none is left out because another one fails."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -1,7 +1,5 @@
 """One delivery, run: what each end of a run leads to."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import sys

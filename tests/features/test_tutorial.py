@@ -1,7 +1,5 @@
 """`examples/tutorial.py` as its reader would use it: three workers, and messages from a fourth terminal."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Programs that know nothing of dibs, built and ready to run, and a server whose queues are gone before each test."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The app of the interop tests: what it received it writes into a file."""
 
-from __future__ import annotations
-
 import os
 
 from dibs import Dibs, Message

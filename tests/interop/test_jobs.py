@@ -1,7 +1,5 @@
 """P9: programs in other languages enqueue dibs jobs, and what dibs enqueues they can read."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

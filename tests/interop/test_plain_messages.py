@@ -1,7 +1,5 @@
 """P9: plain clients and dibs exchange messages, with either declaration of the tutorials and in either order."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What is counted of outcomes, and the text that Prometheus reads."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """What the docs and the Grafana dashboard name of metrics is there, and what is there is named."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Backoff grows, has a ceiling, and takes a random point of the upper half."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

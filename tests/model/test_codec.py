@@ -1,7 +1,5 @@
 """Arguments as JSON: what fits, what is refused, and that each refusal names the parameter."""
 
-from __future__ import annotations
-
 import bisect
 import datetime as dt
 import enum
@@ -586,7 +584,7 @@ def test_an_annotation_under_type_checking_is_told_apart_from_a_wrong_call() -> 
 
 
 def test_an_annotation_that_raises_is_a_bad_task() -> None:
-    def function(value: 1 / 0) -> None: ...  # type: ignore[valid-type]  # what the test is about
+    def function(value: len([]) / 0) -> None: ...
 
     with pytest.raises(BadTask, match="division by zero"):
         signature(function).resolve()

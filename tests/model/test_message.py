@@ -1,7 +1,5 @@
 """Messages, their ids, and the names that every broker can carry."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

@@ -1,7 +1,5 @@
 """What was raised, read back from the text that was kept of it."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The forecast of a queue, on the statistics of a simulated worker."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from types import SimpleNamespace

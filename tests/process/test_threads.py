@@ -1,7 +1,5 @@
 """Coroutines that wait for a broker hold up neither each other nor anybody else."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import os

@@ -1,7 +1,5 @@
 """The bench's own sums and tables, and a run of it that is real but tiny."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

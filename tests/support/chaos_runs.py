@@ -1,7 +1,5 @@
 """Runs `dibs chaos` as a process, and checks its report."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Submits the dashboard's forms over HTTP, without a browser."""
 
-from __future__ import annotations
-
 import html
 import re
 

@@ -1,7 +1,5 @@
 """What tasks leave behind for the tests to read: one line an event, appended whole, by whichever process."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

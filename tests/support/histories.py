@@ -1,7 +1,5 @@
 """Histories that jobs may have: what their ledger says, and what is true of them at the end."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

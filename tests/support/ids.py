@@ -1,7 +1,5 @@
 """Names of parameters that are the same in every process of a parallel run."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fills an index of RabbitMQ's ledger, and reads its tables."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing

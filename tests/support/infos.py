@@ -1,7 +1,5 @@
 """A `JobInfo` and a `QueueInfo`, with defaults for the fields that a test does not care about."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dibs.brokers.contract import QueueInfo

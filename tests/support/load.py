@@ -1,7 +1,5 @@
 """A producer that never stops, for tests that break the broker under it: it keeps what it was told."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

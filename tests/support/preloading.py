@@ -1,7 +1,5 @@
 """An app whose source a test writes, for workers with `--preload`."""
 
-from __future__ import annotations
-
 import os
 import textwrap
 from contextlib import closing

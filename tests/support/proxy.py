@@ -1,7 +1,5 @@
 """A TCP proxy in front of a broker, for tests that break the network between it and its clients."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """A cluster of three RabbitMQ nodes of the test run's own, any of which may be killed and started again."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import subprocess

@@ -4,8 +4,6 @@ The pid that is started is the Erlang VM itself, so a SIGKILL hits the broker as
 Nothing of the machine's own RabbitMQ (environment, configuration, cookie) reaches it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -4,8 +4,6 @@
 supported one on PATH, in the system's package or in `.releases`.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from dataclasses import dataclass

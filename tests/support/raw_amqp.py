@@ -1,7 +1,5 @@
 """A publisher that writes AMQP 0-9-1 byte by byte: no client library would send what strangers can."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

@@ -1,7 +1,5 @@
 """A consumer in a process of its own, so that a test can lose it as workers are lost: by SIGKILL."""
 
-from __future__ import annotations
-
 import multiprocessing
 from collections.abc import Sequence
 from multiprocessing.connection import Connection

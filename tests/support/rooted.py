@@ -1,7 +1,5 @@
 """Commands that only root may run on the machine of the tests. A test never calls sudo."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 

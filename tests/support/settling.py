@@ -1,7 +1,5 @@
 """Sends, receives and settles jobs by the broker's own calls, without a worker."""
 
-from __future__ import annotations
-
 from dibs.brokers.contract import Broker, Consumer
 from dibs.model.message import Delivery, Message
 from dibs.outcome import Done, Outcome, Run

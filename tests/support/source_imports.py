@@ -1,7 +1,5 @@
 """The import statements of `src/dibs`, read without running them."""
 
-from __future__ import annotations
-
 import ast
 import functools
 from collections.abc import Iterator
@@ -20,8 +18,6 @@ class Import(NamedTuple):
     importer: str
     imported: str
     line: int
-    #: For the type checker only.
-    is_for_types: bool
 
     def __str__(self) -> str:
         return f"{self.importer}, line {self.line}: imports {self.imported}"
@@ -36,15 +32,8 @@ MODULES = {module_name(path): path for path in FILES}
 
 
 def imports_of(module: str, path: Path) -> Iterator[Import]:
-    """Yield every import of a file, those inside functions too."""
-    statements = list(_statements_in(ast.parse(path.read_text())))
-    for_types = {
-        id(inner)
-        for block in statements
-        if isinstance(block, ast.If) and isinstance(block.test, ast.Name) and block.test.id == "TYPE_CHECKING"
-        for inner in _statements_in(block)
-    }
-    for node in statements:
+    """Yield every import of a file, the lazy ones too."""
+    for node in _statements_in(ast.parse(path.read_text())):
         match node:
             case ast.Import(names=names):
                 found = [alias.name for alias in names]
@@ -57,7 +46,7 @@ def imports_of(module: str, path: Path) -> Iterator[Import]:
             case _:
                 continue
         for imported in found:
-            yield Import(module, imported, node.lineno, id(node) in for_types)
+            yield Import(module, imported, node.lineno)
 
 
 def _statements_in(node):

@@ -1,7 +1,5 @@
 """Messages that no client library writes and any stranger can send: strategies for their bodies and properties."""
 
-from __future__ import annotations
-
 import gzip
 import struct
 from typing import NamedTuple

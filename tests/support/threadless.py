@@ -1,7 +1,5 @@
 """A machine that has no more threads to give."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import AbstractContextManager
 from unittest.mock import patch

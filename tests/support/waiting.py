@@ -1,7 +1,5 @@
 """Waiting as a supervisor does: on the descriptor, with a bound, never by sleeping a fixed time."""
 
-from __future__ import annotations
-
 import select
 import sys
 import time

@@ -1,7 +1,5 @@
 """Real workers as real processes, for tests that kill them. With `DIBS_TEST_PRELOAD=1`, all get `--preload`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

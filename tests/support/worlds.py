@@ -1,7 +1,5 @@
 """What the conformance suite needs of a broker's surroundings. Each broker has one of these."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any, Protocol
 

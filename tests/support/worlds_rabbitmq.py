@@ -1,7 +1,5 @@
 """RabbitMQ as the conformance suite needs it: one namespace of the test run's node per world."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """The SQLite broker's surroundings: one file in a directory, and processes that use it."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -1,7 +1,5 @@
 """The public calls that a task or a request makes, and a way to stop a call at any line of dibs that it executes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dis

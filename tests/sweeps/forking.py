@@ -3,8 +3,6 @@
 python -m tests.sweeps.forking URL python|c SEED END
 """
 
-from __future__ import annotations
-
 import ctypes
 import faulthandler
 import os

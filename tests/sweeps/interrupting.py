@@ -3,8 +3,6 @@
 python -m tests.sweeps.interrupting URL SEED END
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

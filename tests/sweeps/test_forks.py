@@ -1,7 +1,5 @@
 """A fork at any point, by Python or from C, leaves a parent and a child that both work."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

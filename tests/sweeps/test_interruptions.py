@@ -1,7 +1,5 @@
 """An exception at any line of a public call harms no other call, and stores no part of a job."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import subprocess

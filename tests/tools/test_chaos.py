@@ -1,7 +1,5 @@
 """The judgement of `dibs chaos`: pure functions, fed with what happened, that must see what went wrong."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from pathlib import Path

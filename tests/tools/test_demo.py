@@ -1,7 +1,5 @@
 """The demo's picture and verdict: from what happened to what is shown, to the letter."""
 
-from __future__ import annotations
-
 import time
 
 import msgspec

@@ -1,7 +1,5 @@
 """The checks of `dibs doctor`, from diagnostics to findings: what no test can make at will."""
 
-from __future__ import annotations
-
 import os
 
 import msgspec

@@ -1,7 +1,5 @@
 """Evidence: what a process wrote is read once, in order, and a half line of one that was killed is left alone."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

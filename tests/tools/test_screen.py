@@ -1,7 +1,5 @@
 """What goes to a terminal, and what to a file."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

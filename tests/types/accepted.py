@@ -1,7 +1,5 @@
 """What type checkers must accept, with the types that they must see. Never run: checked by `tests/types/`."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager

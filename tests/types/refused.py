@@ -1,7 +1,5 @@
 """What type checkers must refuse: each marked line, and no other. Never run: checked by `tests/types/`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from dibs import Checkpoint, Dibs, Ended, Header, Secret, Stream, step

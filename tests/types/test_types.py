@@ -1,7 +1,5 @@
 """What type checkers accept and refuse: the promise that `enqueue` is typed as the function is."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Creates the broker that a URL names. `schemes.py` lists the brokers, and `contract.py` defines what they do."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from dibs.brokers.contract import Broker

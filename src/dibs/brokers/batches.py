@@ -7,8 +7,6 @@ A worker makes no object for a job of a group. It can still ask for any one deli
 changes nothing for the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, repeat
 from typing import Any, overload

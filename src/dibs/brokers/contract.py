@@ -17,13 +17,12 @@ A broker does not promise any order of jobs beyond "roughly first in, first out 
 that a job runs exactly once (see "at least once" in the docs).
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
+lazy from concurrent.futures import Future
 
 import msgspec
 
@@ -36,21 +35,17 @@ from dibs.model.names import family_of, is_family
 from dibs.model.selection import EVERY, Selection
 from dibs.model.values import Value
 from dibs.outcome import Cause, DeadLetter, Outcome
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from dibs.brokers.faults import Faults
-    from dibs.brokers.flows.contract import Flows
-    from dibs.brokers.gate import Gate
-    from dibs.brokers.reconciling import Reconciler
-    from dibs.brokers.schedules import Scheduler, ScheduleStore
-    from dibs.ledger.audit import AuditRecord
-    from dibs.ledger.ledger import Ledger
-    from dibs.model.diagnostics import Diagnostics
-    from dibs.model.pauses import PausedTask
-    from dibs.model.start_marks import MarkAnswer
-    from dibs.schedules.registrations import Registration
+lazy from dibs.brokers.faults import Faults
+lazy from dibs.brokers.flows.contract import Flows
+lazy from dibs.brokers.gate import Gate
+lazy from dibs.brokers.reconciling import Reconciler
+lazy from dibs.brokers.schedules import Scheduler, ScheduleStore
+lazy from dibs.ledger.audit import AuditRecord
+lazy from dibs.ledger.ledger import Ledger
+lazy from dibs.model.diagnostics import Diagnostics
+lazy from dibs.model.pauses import PausedTask
+lazy from dibs.model.start_marks import MarkAnswer
+lazy from dibs.schedules.registrations import Registration
 
 #: Beyond its free slots, a worker fetches no further job once it has this many bytes of jobs that wait.
 PREFETCH_BYTES = 4 * 1024 * 1024

@@ -5,8 +5,6 @@ faults.succeed("outcomes")
 faults.lasting()  # None, or why this worker does not get on
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque
@@ -14,9 +12,9 @@ from collections.abc import Hashable, Sequence
 from typing import NamedTuple
 
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable, DibsError, StoreUnusable
-from dibs.model.deaths import DeathHandler
 from dibs.model.message import Delivery
 from dibs.outcome import Dead
+lazy from dibs.model.deaths import DeathHandler
 
 #: Seconds for which a step must keep failing. A restart of a server usually takes less.
 LASTS_AFTER = 15.0

@@ -25,8 +25,6 @@
 - A job that waits for a rate, a pause, its predecessor or its turn is not delivered, and uses no attempt.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import Counter, defaultdict
@@ -40,6 +38,7 @@ from msgspec.structs import replace
 from dibs.brokers.rates import RateState, next_start, opens_at, paused_until
 from dibs.model.keys import MAX_RUNNING, PRIVATE, SECOND, Declared, Keys, RateOverride, Terms, override, to_terms
 from dibs.model.message import Delivery
+lazy from dibs.functions.key_parts import limit_key_of
 
 #: The most keys per limit, and the most job ids per key, that a report names.
 SHOWN = 20
@@ -211,8 +210,6 @@ class KeyChoice(msgspec.Struct, frozen=True):
 
     def among(self, paused: Iterable[str], jobs: Iterable[Keys]) -> set[str]:
         """Return the selected keys among `paused`. It reads `jobs` only if the label's values match no key."""
-        from dibs.functions.key_parts import limit_key_of  # noqa: PLC0415 -- only an operator needs it
-
         keys = {key for key in paused if key.rpartition(":")[0] == self.limit}
         if self.label is None or not keys:
             return keys

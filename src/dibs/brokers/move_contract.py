@@ -9,8 +9,6 @@ If a mover dies, its last batch stays marked or is requeued in the source. The n
 doubtful, and asks the target for the proof before it sends them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Generator, Iterator, Sequence
 from typing import Any, Literal, Protocol, runtime_checkable

@@ -9,8 +9,6 @@ each interval from when the last start was due. Its intervals are then a little 
 A cost is paid after the start: a job of cost 500 starts like any other, and closes its key for 500 intervals.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

@@ -19,8 +19,6 @@
 `tests/conformance/deployments/` holds the contract.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 

@@ -3,10 +3,9 @@
 `tests/conformance/schedules/` holds the contract. The rules themselves are in `dibs.schedules`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
+lazy import logging
 
 from dibs.errors import BadOption, UsageError
 from dibs.ledger.job_info import JobInfo
@@ -16,9 +15,6 @@ from dibs.schedules.live_workers import LiveWorkers
 from dibs.schedules.planning import decide
 from dibs.schedules.records import Definition, Record
 from dibs.schedules.registrations import Registration, reconcile, up_since
-
-if TYPE_CHECKING:
-    import logging
 
 
 class ScheduleStore(Protocol):
@@ -167,6 +163,4 @@ def log_standstills(before: Mapping[str, Record | None], table: Table) -> None:
 
 
 def _log() -> logging.Logger:
-    import logging  # noqa: PLC0415 -- keeps `import dibs` light
-
     return logging.getLogger("dibs.worker")

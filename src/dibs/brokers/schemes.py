@@ -4,8 +4,6 @@ To add a broker or an engine, add a row to `SCHEMES`. Code outside `brokers/` re
 compares a scheme's name. A broker and its driver are imported only when they are used.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Collection, Mapping
 
@@ -14,6 +12,13 @@ import msgspec
 from dibs.brokers.contract import Broker
 from dibs.brokers.postgres import url_options as postgres_options
 from dibs.model.url import Address
+lazy from dibs.brokers.memory.engine import MemoryEngine
+lazy from dibs.brokers.postgres.engine import PostgresEngine
+lazy from dibs.brokers.postgres.installer import script_for_administrator
+lazy from dibs.brokers.rabbitmq import url_options as rabbitmq_options
+lazy from dibs.brokers.rabbitmq.broker import RabbitBroker
+lazy from dibs.brokers.sql.broker import SqlBroker
+lazy from dibs.brokers.sqlite.engine import SqliteEngine
 
 
 class BrokerSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -92,9 +97,6 @@ class Scheme(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _connect_sqlite(address: Address, settings: BrokerSettings) -> Broker:
-    from dibs.brokers.sql.broker import SqlBroker  # noqa: PLC0415
-    from dibs.brokers.sqlite.engine import SqliteEngine  # noqa: PLC0415
-
     engine = SqliteEngine(address, handover_timeout=settings.handover_timeout, may_create=settings.may_create)
     return SqlBroker(engine, namespace=settings.namespace, own_queues=settings.own_queues)
 
@@ -106,9 +108,6 @@ def _load_sqlite_gate() -> None:
 
 
 def _connect_postgres(address: Address, settings: BrokerSettings) -> Broker:
-    from dibs.brokers.postgres.engine import PostgresEngine  # noqa: PLC0415
-    from dibs.brokers.sql.broker import SqlBroker  # noqa: PLC0415
-
     engine = PostgresEngine(
         address,
         handover_timeout=settings.handover_timeout,
@@ -119,14 +118,10 @@ def _connect_postgres(address: Address, settings: BrokerSettings) -> Broker:
 
 
 def _write_postgres_schema(address: Address, role: str | None) -> str:
-    from dibs.brokers.postgres.installer import script_for_administrator  # noqa: PLC0415
-
     return script_for_administrator(address, role)
 
 
 def _connect_rabbitmq(address: Address, settings: BrokerSettings) -> Broker:
-    from dibs.brokers.rabbitmq.broker import RabbitBroker  # noqa: PLC0415
-
     return RabbitBroker(
         address,
         namespace=settings.namespace,
@@ -136,15 +131,10 @@ def _connect_rabbitmq(address: Address, settings: BrokerSettings) -> Broker:
 
 
 def _check_rabbitmq(address: Address) -> None:
-    from dibs.brokers.rabbitmq.url_options import check  # noqa: PLC0415 -- keeps `import dibs` light
-
-    check(address)
+    rabbitmq_options.check(address)
 
 
 def _connect_memory(_address: Address, _settings: BrokerSettings) -> Broker:
-    from dibs.brokers.memory.engine import MemoryEngine  # noqa: PLC0415
-    from dibs.brokers.sql.broker import SqlBroker  # noqa: PLC0415
-
     return SqlBroker(MemoryEngine())  # each app has its own database, so it needs no namespace
 
 

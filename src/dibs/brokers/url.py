@@ -1,9 +1,10 @@
 """Parses and checks broker URLs by the table in `schemes.py`. It imports no broker, and no error shows a password."""
 
-from __future__ import annotations
-
 import os
 import re
+lazy import importlib.util
+lazy from pathlib import Path
+lazy from urllib.parse import quote, unquote, unquote_plus
 
 import msgspec
 
@@ -45,11 +46,8 @@ def read(url: str) -> Address:
             raise
     if is_ambiguous:  # the first error may quote half of a password, so it must not become the context
         raise BadURL(f"An option is unknown or invalid. {_AMBIGUOUS}")
-    if (driver := scheme.driver) is not None:
-        from importlib.util import find_spec  # noqa: PLC0415 -- takes half a millisecond to import
-
-        if find_spec(driver.module) is None:
-            raise BadURL(f"{driver.if_missing} Install it: {install_command(driver.extra)}")
+    if (driver := scheme.driver) is not None and importlib.util.find_spec(driver.module) is None:
+        raise BadURL(f"{driver.if_missing} Install it: {install_command(driver.extra)}")
     if paths := {name: _absolute(path) for name in scheme.path_options if (path := address.options.get(name))}:
         address = msgspec.structs.replace(address, options=address.options | paths)
     if scheme.is_file:
@@ -72,8 +70,6 @@ def scheme_of(url: str) -> Scheme:
 
 def relative_to(url: str, folder: bytes) -> str:
     """Put `folder` before the path if the URL names a file by a relative path. The URL is not checked."""
-    from urllib.parse import quote  # noqa: PLC0415
-
     names = "|".join(name + scheme.suffix for name, scheme in SCHEMES.items() if scheme.is_file)
     start = re.match(rf"(?i)\W*(?:{names}):///(?=[^/:?])", url)
     if start is None or _has_drive(_unquote(path := url[start.end() :])):
@@ -212,8 +208,6 @@ def _check_separators(path: str, query: str, scheme: Scheme) -> None:
 
 
 def _absolute(path: str) -> str:
-    from pathlib import Path  # noqa: PLC0415 -- keeps `import dibs` light
-
     return str(Path(os.path.expanduser(path)).absolute())  # noqa: PTH111 -- Path's raises for an unknown user
 
 
@@ -232,14 +226,10 @@ def _is_only_in_paths(options: dict[str, str]) -> bool:
 def _unquote(text: str, *, errors: str = "replace") -> str:
     if "%" not in text:
         return text
-    from urllib.parse import unquote  # noqa: PLC0415 -- takes 2 ms to import, and few URLs need it
-
     return unquote(text, errors=errors)
 
 
 def _read_options(query: str, *, is_libpq: bool) -> dict[str, str]:
-    from urllib.parse import unquote, unquote_plus  # noqa: PLC0415
-
     options: dict[str, str] = {}
     for pair in filter(str.strip, query.split("&")):
         name, _, value = pair.partition("=")

@@ -1,7 +1,5 @@
 """`dibs audit`: list the actions of operators, newest first."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import sys

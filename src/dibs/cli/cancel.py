@@ -1,7 +1,5 @@
 """`dibs cancel`: cancel waiting or running jobs."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from functools import partial

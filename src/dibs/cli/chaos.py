@@ -1,12 +1,12 @@
 """`dibs chaos`: kill processes at random and check that no job is lost."""
 
-from __future__ import annotations
-
 import argparse
 import random
 
 from dibs.cli.input.amounts import read_seconds
 from dibs.tools.chaos import require_linux
+lazy from dibs.tools.chaos.plan import Plan
+lazy from dibs.tools.chaos.scenario import ChaosOptions, run_chaos
 
 DESCRIPTION = """\
 Start producers and workers, kill them with SIGKILL at random moments, and
@@ -89,9 +89,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the chaos test."""
     require_linux()
-
-    from dibs.tools.chaos.plan import Plan  # noqa: PLC0415 -- needs Linux
-    from dibs.tools.chaos.scenario import ChaosOptions, run_chaos  # noqa: PLC0415 -- needs Linux
 
     plan = Plan(
         seed=random.randrange(10**6) if options.seed is None else options.seed,

@@ -1,12 +1,9 @@
 """`dibs dashboard`: serve the web dashboard."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from dibs.cli.input.arguments import add_broker, open_app
 from dibs.cli.input.lines import read_lines
@@ -14,9 +11,9 @@ from dibs.errors import BadArguments, BadOption, UsageError
 from dibs.model.url import mask
 from dibs.text.commands import install_command
 from dibs.text.escaping import trimmed
-
-if TYPE_CHECKING:
-    from dibs.dashboard.access import Access
+lazy from dibs.dashboard.access import Access
+lazy from dibs.dashboard.server import DashboardServer
+lazy from dibs.dashboard.suggestions import Target
 
 #: The default address, which only this machine can reach.
 _BIND = "127.0.0.1:5555"
@@ -67,8 +64,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Serve until a signal ends it."""
     try:
-        from dibs.dashboard.server import DashboardServer  # noqa: PLC0415 -- needs the extra, and takes its time
-        from dibs.dashboard.suggestions import Target  # noqa: PLC0415 -- needs the extra
+        make_server = DashboardServer  # imports the extra
     except ModuleNotFoundError as error:
         raise UsageError(
             f"The dashboard needs {error.name}, which is not installed. Install it: {install_command('dashboard')}"
@@ -78,7 +74,7 @@ def run(options: argparse.Namespace) -> int:
     access = _read_access(options)
     target = Target(options.app or None, options.url)
     with open_app(options) as app:
-        server = DashboardServer(
+        server = make_server(
             app,
             host,
             port,
@@ -109,8 +105,6 @@ def read_address(text: str) -> tuple[str, int]:
 
 
 def _read_access(options: argparse.Namespace) -> Access:
-    from dibs.dashboard.access import Access  # noqa: PLC0415 -- needs the extra
-
     if options.user is None:
         if options.password is not None:
             raise BadOption("--password needs --user.")

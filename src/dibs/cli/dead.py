@@ -1,7 +1,5 @@
 """`dibs dead`: list, replay or drop dead letters."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import sys

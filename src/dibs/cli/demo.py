@@ -1,7 +1,5 @@
 """`dibs demo`: watch three workers share jobs while one is killed."""
 
-from __future__ import annotations
-
 import argparse
 
 from dibs.tools.demo.scenario import run_demo

@@ -1,7 +1,5 @@
 """`dibs doctor`: find problems and suggest fixes."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`dibs enqueue`: enqueue a job."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

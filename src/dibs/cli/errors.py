@@ -1,7 +1,5 @@
 """`dibs errors`: what is failing, in groups."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import time

@@ -1,7 +1,5 @@
 """`dibs flows`: list flows, or show one as a tree."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import functools

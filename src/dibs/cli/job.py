@@ -1,7 +1,5 @@
 """`dibs job`: show one job with its history, or follow its streams."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 import json

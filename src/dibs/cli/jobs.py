@@ -1,7 +1,5 @@
 """`dibs jobs`: list and search jobs, newest first."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import json

@@ -1,7 +1,5 @@
 """`dibs limits`: show limits and unique keys, change a limit's number or rate, and end its pauses."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import functools
@@ -30,6 +28,7 @@ from dibs.operations.limits import find_fanned_out, read_limits, reset_limit, re
 from dibs.text.commands import command
 from dibs.text.escaping import amount, trimmed, visible
 from dibs.text.rates import format_rate
+lazy from dibs.tools.doctor.limits import check_gate
 
 #: The most job ids per key in the table.
 _HOLDERS = 2
@@ -106,8 +105,6 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def list_limits(options: argparse.Namespace) -> int:
     """Print the limits, their keys and the warnings."""
-    from dibs.tools.doctor.limits import check_gate  # noqa: PLC0415 -- loads the checks of the doctor
-
     with open_app(options) as app:
         report, location = _read(app), describe_broker(app)
         workers, gating = find_workers(app), state_of(app).gating

@@ -3,8 +3,6 @@
 Only the command that runs is imported. `dibs.cli.commands` has the table.
 """
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import codecs
@@ -17,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import redirect_stderr
 from importlib import import_module
 from typing import TextIO
+lazy import logging
 
 from dibs.cli.commands import COMMANDS, list_commands
 from dibs.cli.input.parser import Parser
@@ -35,6 +34,8 @@ from dibs.model.passwords import sealed
 from dibs.model.url import mask
 from dibs.text.escaping import visible
 from dibs.version import VERSION
+lazy from dibs.cli.input.option_order import advise_order
+lazy from dibs.system.console import is_reader_gone
 
 _DESCRIPTION = """\
 A work queue for Python, on SQLite, PostgreSQL or RabbitMQ.
@@ -54,6 +55,8 @@ _NO_RESULT: tuple[tuple[type[ResultError], int], ...] = (
     (ResultPending, 7),
     (ResultNotKept, 8),
 )
+#: New objects until the collector looks for cycles.
+_COLLECT_AFTER = 50_000
 _NEVER_EMPTY = {"url": "--url", "app": "--app or DIBS_APP", "start": "--from", "end": "--to"}
 
 
@@ -72,6 +75,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run(arguments: Sequence[str] | None) -> int:
     # Skips Python's garbage collection at exit, which takes a fifth of a short command's time.
     atexit.register(gc.freeze)
+    if arguments is None:  # the process is ours. Collections among its modules would take another twentieth.
+        gc.set_threshold(_COLLECT_AFTER)
     sys.stdout, sys.stderr = sys.stdout or _nowhere(), sys.stderr or _nowhere()
     codecs.register_error("dibs-escape", _escape)
     for stream in (sys.stdout, sys.stderr):
@@ -97,8 +102,6 @@ def _run(arguments: Sequence[str] | None) -> int:
     except KeyboardInterrupt:
         return 130
     except OSError as error:
-        from dibs.system.console import is_reader_gone  # noqa: PLC0415 -- keeps `dibs --help` fast
-
         has_read_enough = is_reader_gone(error, sys.stdout)
         _drop_output()
         return 0 if has_read_enough else complain(error, 1)
@@ -130,11 +133,9 @@ def _drop_output() -> None:
 
 def _parse(words: Sequence[str]) -> argparse.Namespace:
     parser = _parser(_needed_commands(words))
-    if words and words[0].startswith("-") and words[0] not in {"-h", "--help", "--version", "--"}:
-        from dibs.cli.input.option_order import advise_order  # noqa: PLC0415 -- keeps `dibs --help` fast
-
-        if advice := advise_order(words):
-            parser.exit(2, f"dibs: {visible(mask(advice))}\n")
+    begins_with_option = words and words[0].startswith("-") and words[0] not in {"-h", "--help", "--version", "--"}
+    if begins_with_option and (advice := advise_order(words)):
+        parser.exit(2, f"dibs: {visible(mask(advice))}\n")
     return parser.parse_args(words)
 
 
@@ -182,7 +183,5 @@ def _complain(error: Exception | str, code: int) -> int:
 
 def _log(error: Exception | str, code: int) -> int:
     """Log the error, so that a worker's JSON log has the reason for its exit."""
-    import logging  # noqa: PLC0415 -- keeps `dibs --help` fast
-
     logging.getLogger("dibs.worker").critical("%s", visible(mask(str(error))))
     return code

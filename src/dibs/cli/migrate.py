@@ -1,7 +1,5 @@
 """`dibs migrate`: brings an SQLite file or a PostgreSQL schema up to this version, as a worker does at its start."""
 
-from __future__ import annotations
-
 import argparse
 
 from dibs.cli.input.arguments import add_broker, open_app

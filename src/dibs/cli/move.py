@@ -1,7 +1,5 @@
 """`dibs move`: move jobs to another broker."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

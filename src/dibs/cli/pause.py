@@ -1,7 +1,5 @@
 """`dibs pause`, and the code that it shares with `dibs resume`: stop and restart the jobs of queues or tasks."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """`dibs purge`: delete the queued jobs of a queue."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 

@@ -1,7 +1,5 @@
 """`dibs queues`: list queues with their job counts."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """`dibs result`: print a job's result."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import sys

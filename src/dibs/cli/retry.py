@@ -1,7 +1,5 @@
 """`dibs retry`: start delayed jobs now."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 from collections.abc import Callable

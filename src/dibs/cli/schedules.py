@@ -1,11 +1,9 @@
 """`dibs schedules`: list, show, pause, resume, run and remove schedules."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 from itertools import groupby
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dibs.cli.input.arguments import DECLINED, add_broker, add_json, add_verb, add_yes, confirm, open_app
 from dibs.cli.output.formatting import count, cut, iso, room_for, span, text_of
@@ -19,10 +17,8 @@ from dibs.schedules.records import to_ms
 from dibs.schedules.status import STATUSES, format_rule, format_time, next_times, status_of
 from dibs.text.escaping import trimmed, visible
 from dibs.text.spelling import describe_unknown, full_task_name
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
-    from dibs.schedules.info import ScheduleInfo
+lazy from dibs.app import Dibs
+lazy from dibs.schedules.info import ScheduleInfo
 
 #: Characters of an error in the list.
 _ERROR_WIDTH = 80

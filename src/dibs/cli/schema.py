@@ -1,7 +1,5 @@
 """`dibs schema`: the SQL with which an administrator creates or migrates dibs' tables in PostgreSQL."""
 
-from __future__ import annotations
-
 import argparse
 
 from dibs.brokers.schemes import SCHEMES

@@ -1,7 +1,5 @@
 """`dibs send`: publish raw messages."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

@@ -1,7 +1,5 @@
 """`dibs stack`: show the Python stack of a running job."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import sys

@@ -1,7 +1,5 @@
 """`dibs status`: print a one-line health summary, and what is stuck."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator, Sequence

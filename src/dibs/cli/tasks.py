@@ -1,7 +1,5 @@
 """`dibs tasks`: show which tasks took the run time."""
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`dibs top`: watch queues, workers and failures live."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 
@@ -13,6 +11,8 @@ from dibs.operations.tag_search import parse_terms
 from dibs.system.console import CAN_READ_KEYS
 from dibs.tools.top.cells import unstyled
 from dibs.tools.top.drawing import draw_once
+lazy from dibs.tools.top.live import Live, peek
+lazy from dibs.tools.top.terminal import Terminal, can_be_drawn_on
 
 #: The default seconds between two polls.
 _INTERVAL = 1.0
@@ -64,9 +64,6 @@ def run(options: argparse.Namespace) -> int:
     """Show the screen until the user quits, or print it once."""
     if not CAN_READ_KEYS:
         raise UsageError("dibs top needs Linux or macOS, so use dibs dashboard or dibs queues --watch.")
-
-    from dibs.tools.top.live import Live, peek  # noqa: PLC0415 -- needs Linux or macOS
-    from dibs.tools.top.terminal import Terminal, can_be_drawn_on  # noqa: PLC0415 -- needs Linux or macOS
 
     tags = parse_terms(options.terms)
     with open_app(options) as app:

@@ -1,7 +1,5 @@
 """`dibs worker`: run a worker."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """`dibs workers`: list running workers."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from typing import Any

@@ -3,8 +3,6 @@
 Only an outage counts. While the broker answers, a call may wait for a thread for any time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

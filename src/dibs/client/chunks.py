@@ -1,7 +1,5 @@
 """The iterators that `job.stream()` and `job.astream()` return. They yield chunks, or server-sent events."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import AsyncIterator, Iterator

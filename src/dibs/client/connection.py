@@ -1,7 +1,5 @@
 """Chooses an app's broker, adds the app's login to its address, and connects to it at first use."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 So every program that imports the app finds the same file, whatever its working directory.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from os.path import abspath, basename, dirname, exists, isdir, join, realpath, samefile

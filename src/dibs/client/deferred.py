@@ -5,13 +5,11 @@ waiting changes of schedules, but no other waiting write. What a request usually
 connection if the broker can, because other transactions may hold all other connections of a pool.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any, Literal, Protocol
+from typing import Any, Literal, Protocol
 
 from dibs.brokers.contract import READ_ON, Broker, CancelAnswer, Merged, PurgeState, QueueInfo, Reading, ignore_batch
 from dibs.client.guard import guarded
@@ -21,11 +19,9 @@ from dibs.model.selection import EVERY, Selection
 from dibs.schedules.changes import Change, Put, apply
 from dibs.schedules.records import Record
 from dibs.schedules.registrations import Registration
-
-if TYPE_CHECKING:
-    from dibs.ledger.audit import AuditRecord
-    from dibs.model.pauses import PausedTask
-    from dibs.outcome import DeadLetter
+lazy from dibs.ledger.audit import AuditRecord, store_or_warn
+lazy from dibs.model.pauses import PausedTask
+lazy from dibs.outcome import DeadLetter
 
 
 class FrameworkTransaction(Protocol):
@@ -178,8 +174,6 @@ class DeferredBroker:
 
     def record_action(self, record: AuditRecord) -> None:
         """Record an action after the commit, so that a rollback forgets both."""
-        from dibs.ledger.audit import store_or_warn  # noqa: PLC0415 -- only operators need it
-
         self._transaction.defer(lambda: store_or_warn(self._broker.record_action, record), f"audit {record.action}")
 
     def queues(self, names: Collection[str] = (), *, only: bool = False) -> list[QueueInfo]:

@@ -5,8 +5,6 @@ has no signal for its end, and a block without a savepoint makes no call on its 
 `Atomic.__exit__` is wrapped. The project's own `on_commit` callbacks are left alone.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -6,8 +6,6 @@
 `task.py` has made the messages from calls. This module knows neither calls nor job handles.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
@@ -29,6 +27,7 @@ from dibs.model.message import Message
 from dibs.model.options import Options
 from dibs.text import notices
 from dibs.text.commands import command
+lazy from dibs.functions.key_parts import finish_draft
 
 #: Stores messages, as `Broker.send` does.
 Send = Callable[[Sequence[Message]], Merged]
@@ -155,6 +154,4 @@ def without_draft(message: Message) -> Message:
     """Return a prepared call as it is stored, once its headers are complete. See `dibs.functions.key_parts`."""
     if DRAFT not in message.headers:
         return message
-    from dibs.functions.key_parts import finish_draft  # noqa: PLC0415 -- few tasks need it
-
     return finish_draft(message)

@@ -1,7 +1,5 @@
 """What an app's unique, limited and fair tasks require of its broker."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

@@ -4,23 +4,18 @@ A worker holds back a job's time limit and cancel until the call returns. Any ot
 A wait for another job is not guarded as a whole: it uses `wait_until_done`.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
+lazy from concurrent.futures import Future
 
 from dibs.current import watch_here
 from dibs.errors import DibsError
 from dibs.process.interruptions import release_frames
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
 
 #: The most seconds of one step of a wait. A worker's interruption is that late at most.
 _STEP = 0.25

@@ -1,7 +1,5 @@
 """Refuses an enqueue while dibs imports your code, because each executor and command would repeat it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -3,8 +3,6 @@
 Type checkers take a placeholder for the result itself, so every use of it as a value must raise. `is` cannot.
 """
 
-from __future__ import annotations
-
 from typing import Any, NoReturn, Protocol
 
 from dibs.errors import UsageError

@@ -3,17 +3,13 @@
 A reader is registered only while it waits for its next value, so one that is abandoned needs no cleanup.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
+lazy from concurrent.futures import Future
 
 from dibs.client.state import JobReader
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
 
 #: Seconds by which a ledger that is not exact may lag behind.
 LAG = 2.0

@@ -4,8 +4,6 @@ Every tool reads through `view_of`, so none needs a check of its own. Nothing th
 a move finds the whole job. A new query that returns a job's data, or selects by tag, must be added here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator
 from contextlib import closing
 from typing import Any, cast

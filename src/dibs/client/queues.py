@@ -1,7 +1,5 @@
 """The queues that an app names, its families of queues, and their types."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 

@@ -6,11 +6,11 @@
 The state has no reference of its own to the app, so it adds no cycle that would keep connections open.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # or a field would import its lazy class
 
 import functools
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from dibs.brokers.contract import Broker, Queue
 from dibs.client.connection import LazyBroker, Locator
@@ -22,11 +22,10 @@ from dibs.model.message import Message
 from dibs.model.names import warn_if_too_long
 from dibs.model.privacy import PrivateTasks
 from dibs.process.threads import in_thread, in_timed_thread
-
-if TYPE_CHECKING:
-    from dibs.client.deferred import FrameworkTransactions
-    from dibs.model.key_headers import KeyHeaders
-    from dibs.schedules.records import Definition
+lazy from dibs.client.deferred import FrameworkTransactions
+lazy from dibs.client.private_view import private_view
+lazy from dibs.model.key_headers import KeyHeaders
+lazy from dibs.schedules.records import Definition
 
 
 class JobReader(Protocol):
@@ -114,8 +113,6 @@ class AppState:
     @functools.cached_property
     def _app_headers(self) -> KeyHeaders:
         """For a call that another app has prepared."""
-        from dibs.model.key_headers import KeyHeaders  # noqa: PLC0415 -- only gated tasks need it
-
         return KeyHeaders(self.hooks.headers)
 
     def declared_broker(self, namespace: str) -> Broker:
@@ -133,8 +130,6 @@ class AppState:
         """Return the broker without the data of private jobs. See `private_view.py`."""
         if not self.private_tasks.names:
             return broker
-        from dibs.client.private_view import private_view  # noqa: PLC0415 -- few apps have private tasks
-
         return private_view(broker, self.private_tasks)
 
     async def in_thread[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:

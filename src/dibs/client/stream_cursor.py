@@ -3,8 +3,6 @@
 A cursor always starts at the first entry. With `after`, that shows what its client has already, and changes nothing.
 """
 
-from __future__ import annotations
-
 from dibs.errors import BadOption, ResultNotKept
 from dibs.ledger.journal_pages import JournalPage
 from dibs.model.journal import Entry, Kept, Opened, Sequencer, Written

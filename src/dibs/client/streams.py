@@ -3,13 +3,12 @@
 One statement serves all readers of an app, so a reader has no connection, and at most one page in memory.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any, Self
+lazy import asyncio
 
 from dibs.client.guard import guarded, wait_until_done
 from dibs.client.polling import LAG, Poller
@@ -84,8 +83,6 @@ class Reader:
 
     async def aadvance(self, timeout: float | None) -> bool:
         """Do as `advance`."""
-        import asyncio  # noqa: PLC0415 -- slow to import, and a running loop has already loaded it
-
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         while self._must_read():
             try:

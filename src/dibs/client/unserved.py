@@ -3,8 +3,6 @@
 The broker is asked in a thread, so a silent broker cannot hold up a timeout. Callers share one answer per queue.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

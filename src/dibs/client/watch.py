@@ -1,10 +1,9 @@
 """`job.watch()`: the states of a job, which one thread polls for all watchers of an app."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Self
+from typing import Self
+lazy from concurrent.futures import Future
 
 from dibs.client.guard import guarded, wait_until_done
 from dibs.client.polling import LAG, Poller
@@ -12,9 +11,6 @@ from dibs.client.state import JobReader, view_of
 from dibs.ledger.job_info import ENDED, JobInfo
 from dibs.process.threads import wrap_future
 from dibs.system.forks import PerProcess
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
 
 #: Seconds between two polls: for up to `_FEW` watchers, and for more.
 _SHORT_INTERVAL, _INTERVAL = 0.25, 1.0
@@ -69,8 +65,6 @@ class _Request:
     """The wait for a job's next state."""
 
     def __init__(self, job_id: str, last: JobInfo | None) -> None:
-        from concurrent.futures import Future  # noqa: PLC0415 -- keeps `import dibs` light
-
         self.id = job_id
         self.future: Future[JobInfo | None] = Future()
         #: The first value does not wait for the next poll.

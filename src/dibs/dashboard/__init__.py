@@ -11,8 +11,6 @@ app, `pages/` prepares each page, `view.py` renders it, and `watch.py` keeps it 
 and `once.py` keeps them from acting twice. `marks.py` has the little state that a dashboard's processes share.
 """
 
-from __future__ import annotations
-
 from dibs.dashboard.mount import dashboard
 
 __all__ = ["dashboard"]

@@ -5,8 +5,6 @@ leaves its mark. A form carries the visitor's own random cookie, which no other 
 reports its origin.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -1,7 +1,5 @@
 """The actions of the buttons: a table from each button's name to its change and its confirmation."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType

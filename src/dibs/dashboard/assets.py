@@ -1,7 +1,5 @@
 """Serves the dashboard's style sheet, script and icon."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from importlib import resources

@@ -1,7 +1,5 @@
 """Middleware for every request: authentication, its cookies, and security headers."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import zlib

@@ -3,8 +3,6 @@
 Other slow reads use `dibs.process.cache`, whose callers wait for the read and never get an expired value.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

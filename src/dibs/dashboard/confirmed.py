@@ -4,8 +4,6 @@ The two may reach different processes, and the filter may select other jobs by t
 answer has only the question's time and count, and must find them again.
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """The queue and task of a page's filter: short task names are completed, and unknown names are reported."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dibs.dashboard.source import DataSource

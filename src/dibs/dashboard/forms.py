@@ -1,7 +1,5 @@
 """The form that a button sends, and the question that may come before its action."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Cancels or starts the jobs that a page shows: the selected ones, all that match its filter, or a whole flow."""
 
-from __future__ import annotations
-
 from typing import cast
 from urllib.parse import parse_qsl
 

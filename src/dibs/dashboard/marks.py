@@ -4,8 +4,6 @@ A mark is written once, and the first value stays. The broker keeps it beside th
 the broker keeps no ledger or refuses the write, only this process knows the mark.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from typing import NamedTuple

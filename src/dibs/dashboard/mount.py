@@ -1,7 +1,5 @@
 """The public entry point: the dashboard of an app as an ASGI application."""
 
-from __future__ import annotations
-
 from starlette.applications import Starlette
 
 from dibs.app import Dibs

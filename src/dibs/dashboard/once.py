@@ -4,8 +4,6 @@ The form has a random field. Each request claims the form with a name of its own
 under that name. If it has failed, the next request claims the place after it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import secrets

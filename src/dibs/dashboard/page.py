@@ -1,7 +1,5 @@
 """The definition of a page, and the query in its address, which may have a range of time: `from` and `to`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 from urllib.parse import urlencode

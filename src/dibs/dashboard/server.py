@@ -1,13 +1,10 @@
 """The server of `dibs dashboard`. It runs until a signal ends it."""
 
-from __future__ import annotations
-
 import errno
 import re
 import socket
 from collections.abc import Callable
 from types import FrameType
-from typing import TYPE_CHECKING
 
 import uvicorn
 from starlette.types import ASGIApp, Receive, Scope, Send
@@ -18,10 +15,7 @@ from dibs.dashboard.pages import PAGES
 from dibs.dashboard.suggestions import Target
 from dibs.dashboard.watch import VIEWERS
 from dibs.errors import BadOption
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
-
+lazy from dibs.app import Dibs
 
 #: More connections than viewers, because pages and files are requested too.
 _CONNECTIONS = VIEWERS + 100

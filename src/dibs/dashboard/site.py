@@ -1,7 +1,5 @@
 """The dashboard as an ASGI application: addresses, forms, answers."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime as dt
 import time

@@ -3,12 +3,10 @@
 Every call blocks, and is made in a thread. `caches.py` has the state that is kept between requests.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Callable, Collection, Hashable, Iterable
 from contextlib import closing
-from typing import TYPE_CHECKING, Unpack
+from typing import Unpack
 
 import msgspec
 
@@ -48,10 +46,7 @@ from dibs.operations.search import DeadFilters, JobFilters, search_jobs, select_
 from dibs.operations.tag_hints import explain_no_match
 from dibs.operations.tag_search import parse_search
 from dibs.process.cache import Cached, CachedByKey
-
-if TYPE_CHECKING:
-    from dibs.app import Dibs
-
+lazy from dibs.app import Dibs
 
 #: The most answers that `history` keeps.
 _ANSWERS = 64

@@ -3,8 +3,6 @@
 Only the shown text is kept. So if a later run replaces items, the journal is read again.
 """
 
-from __future__ import annotations
-
 import threading
 from itertools import islice
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The commands that pages suggest. They address the same app and broker as the dashboard."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dibs.text.commands import command

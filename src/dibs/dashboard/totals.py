@@ -1,7 +1,5 @@
 """The numbers of a list of jobs: one for each state, and the total. A slow count is reused for some seconds."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 If the page's filters are refused, it shows their form again, with the typed values and the reason.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import time
 from collections.abc import Iterable, Mapping

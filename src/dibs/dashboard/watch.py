@@ -3,8 +3,6 @@
 Without viewers it does nothing. Nothing piles up for a slow viewer: it gets the newest state when it is ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Jinja filters that format numbers, times and untrusted text. All are pure."""
 
-from __future__ import annotations
-
 import datetime as dt
 import json
 import time

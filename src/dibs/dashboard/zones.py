@@ -1,7 +1,5 @@
 """The time zone in which a page shows times: the browser's, which its script puts into a cookie, or the server's."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Iterator
 from contextlib import contextmanager

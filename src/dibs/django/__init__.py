@@ -6,13 +6,16 @@ the settings are usable, and Django 5.2 has no `django.tasks`.
 Begin with `application.py`, the project's `Dibs`. `backend.py` enqueues a Django task, and `runs.py` runs it.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+lazy from django.db import connections
+
 from dibs import Dibs
 from dibs.django.options import task_options
+lazy from dibs.django.config import HAS_BACKPORT
+lazy from dibs.django.databases import url_of
+lazy from dibs.django.registry import app_for
 
 if TYPE_CHECKING:
     from dibs.django.backend import DibsBackend
@@ -29,8 +32,6 @@ def get_app(alias: str = "default") -> Dibs:
     Raises:
         ImproperlyConfigured: `TASKS` has no such alias.
     """
-    from dibs.django.registry import app_for  # noqa: PLC0415
-
     return app_for(alias)
 
 
@@ -42,10 +43,6 @@ def database_url(alias: str = "default") -> str:
     Raises:
         BadOption: the database is neither PostgreSQL nor an SQLite file.
     """
-    from django.db import connections  # noqa: PLC0415
-
-    from dibs.django.databases import url_of  # noqa: PLC0415
-
     return url_of(alias, connections[alias].settings_dict)
 
 
@@ -53,7 +50,5 @@ def __getattr__(name: str) -> object:
     if name == "app":
         return get_app()
     if name == "DibsBackend":
-        from dibs.django.config import HAS_BACKPORT  # noqa: PLC0415
-
         return import_module("dibs.django.backport" if HAS_BACKPORT else "dibs.django.backend").DibsBackend
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

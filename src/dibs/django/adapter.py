@@ -1,8 +1,6 @@
 # pyright: reportMissingImports=false
 """Registers the tasks of `django.tasks` with dibs, each through a function that stands in for it."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import threading

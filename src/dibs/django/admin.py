@@ -1,7 +1,5 @@
 """A link from Django's admin to the dashboard, if that is mounted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib import admin

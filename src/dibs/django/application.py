@@ -1,13 +1,11 @@
 """The `Dibs` of a Django project. It follows the settings and Django's transactions, and uses memory in tests."""
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from contextvars import copy_context
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote
 from weakref import WeakValueDictionary
 
@@ -43,10 +41,9 @@ from dibs.model.names import family_of
 from dibs.model.passwords import sealed
 from dibs.model.url import Address
 from dibs.task import AnyTask
-
-if TYPE_CHECKING:
-    from dibs.flows.graph import CallGraph
-    from dibs.operations.schedules import Schedules
+lazy from dibs.django.schedules import DjangoSchedules
+lazy from dibs.flows.graph import CallGraph
+lazy from dibs.operations.schedules import Schedules
 
 log = logging.getLogger("dibs.producer")
 
@@ -140,8 +137,6 @@ class DjangoApp(Dibs):
 
     @property
     def schedules(self) -> Schedules:
-        from dibs.django.schedules import DjangoSchedules  # noqa: PLC0415 -- an enqueue does not need it
-
         return DjangoSchedules(self, state_of(self).schedules)
 
     def close_schedules(self) -> None:
@@ -181,8 +176,6 @@ class DjangoApp(Dibs):
         calls, has_flows = check_calls(prepared)
         graph = None
         if has_flows:
-            from dibs.flows.graph import CallGraph  # noqa: PLC0415 -- only flows need it
-
             graph = CallGraph(calls)
         members = calls if graph is None else graph.members
         # A server may have no second connection to give. There, `migrate` and the workers record the claims.

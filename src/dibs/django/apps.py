@@ -1,7 +1,5 @@
 """The entry of `INSTALLED_APPS`."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing, suppress
 from typing import Any

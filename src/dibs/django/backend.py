@@ -1,8 +1,6 @@
 # pyright: reportMissingImports=false
 """The backend of `django.tasks`. Django creates one per thread, so it is only a handle to the alias's app."""
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 import logging

@@ -4,8 +4,6 @@
 dibs does not store that package's tasks. They run at once, as they do in a project without the setting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@
 Headers keep what a job would lose: the exact priority and `run_after`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import datetime as dt
 import inspect

@@ -4,8 +4,6 @@
 hook for a call, and the backend need not be dibs, so this wraps the methods of the class.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """The system checks. Only `check_databases` connects, for `check --database` and `migrate`. It creates nothing."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

@@ -1,7 +1,5 @@
 """Reads a backend's entry in the `TASKS` setting. A mistake becomes a message for the system checks."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import sys

@@ -1,7 +1,5 @@
 """Treats database and cache connections around a job as Django does around a request."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import functools

@@ -1,7 +1,5 @@
 """An entry of `DATABASES` as the URL and the login of a broker in the same database."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

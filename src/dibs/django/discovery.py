@@ -1,7 +1,5 @@
 """Imports the project's tasks: all `tasks` modules at startup, and other modules when a job names them."""
 
-from __future__ import annotations
-
 import pkgutil
 import re
 import traceback

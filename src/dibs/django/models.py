@@ -1,7 +1,5 @@
 """The model that has the dashboard's permissions. It has no table and no migration."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db import models

@@ -1,7 +1,5 @@
 """The decorator for dibs' own options. It only marks the function, so it works with every backend."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Sequence
 from typing import Any, Unpack

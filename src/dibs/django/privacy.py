@@ -3,8 +3,6 @@
 The filters belong to the loggers, so they apply before every handler, the admins' mail and Sentry.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from contextvars import copy_context

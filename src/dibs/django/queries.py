@@ -4,8 +4,6 @@ An interrupt either makes the thread leave its query, or cannot reach the thread
 that ran at the moment of the interrupt is cancelled, never one with which the job cleans up.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

@@ -4,8 +4,6 @@ Django hides values by their names, which misses a URL in the settings, the envi
 Its mail handler has chosen a reporter class before any app is ready, so the base class itself is extended.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import re

@@ -1,12 +1,11 @@
 """The one app of each alias in this process. Django creates a backend per thread, and they all share it."""
 
-from __future__ import annotations
-
 from django.core.signals import setting_changed
 from django.dispatch import receiver
 
 from dibs.django.application import DjangoApp
 from dibs.django.config import HAS_TASKS, are_settings_loading
+lazy from dibs.django.adapter import TasksApp
 
 _apps: dict[str, DjangoApp] = {}
 
@@ -27,8 +26,6 @@ def all_apps() -> list[DjangoApp]:
 def _create(alias: str) -> DjangoApp:
     if not HAS_TASKS:
         return DjangoApp(alias)
-    from dibs.django.adapter import TasksApp  # noqa: PLC0415 -- needs Django 6
-
     return TasksApp(alias)
 
 

@@ -1,8 +1,6 @@
 # pyright: reportMissingImports=false
 """Builds Django's `TaskResult` from the ledger's record of a job."""
 
-from __future__ import annotations
-
 import datetime as dt
 import json
 import pkgutil

@@ -1,8 +1,6 @@
 # pyright: reportMissingImports=false
 """One run of a Django task: its result, its context, and the signals `task_started` and `task_finished`."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import traceback

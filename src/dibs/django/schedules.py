@@ -1,7 +1,5 @@
 """`app.schedules` in a Django project, whose authors may expect a `Cron` to follow `TIME_ZONE`."""
 
-from __future__ import annotations
-
 import datetime as dt
 
 from django.conf import settings

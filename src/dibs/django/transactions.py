@@ -5,8 +5,6 @@ last of them. So it keeps its place among the project's own callbacks, and any r
 callbacks after one that raises, although the data is committed. Those of dibs are then called here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

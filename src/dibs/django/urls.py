@@ -1,7 +1,5 @@
 """The dashboard: `path("dibs/", include("dibs.django.urls"))`. A third argument `{"backend": ALIAS}` is optional."""
 
-from __future__ import annotations
-
 from django.db import connections, transaction
 from django.urls import path
 

@@ -3,8 +3,6 @@
 Pages poll for updates. A stream would occupy a WSGI worker, and would outlive its user's permissions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from contextlib import suppress
@@ -22,6 +20,7 @@ from django.views.decorators.csrf import csrf_exempt
 
 from dibs.django.models import CHANGE, VIEW
 from dibs.django.registry import app_for
+lazy from dibs.dashboard import dashboard as make_site
 
 _MISSING = b"The dashboard needs Jinja and Starlette. Install them: python -m pip install jinja2 starlette\n"
 
@@ -54,10 +53,8 @@ def _login_url() -> Any:
 
 @functools.cache
 def _site(alias: str, *, read_only: bool) -> Any:
-    from dibs.dashboard import dashboard  # noqa: PLC0415 -- optional, and workers import the URLs too
-
     app = app_for(alias)
-    return dashboard(app, is_guarded=True, read_only=read_only, polling=True, import_path=app.import_path)
+    return make_site(app, is_guarded=True, read_only=read_only, polling=True, import_path=app.import_path)
 
 
 def _scope(request: Any, page: str) -> dict[str, Any]:

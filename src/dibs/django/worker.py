@@ -4,8 +4,6 @@ Without `@SETTINGS`, `DJANGO_SETTINGS_MODULE` names the settings. A further `@CL
 Django is imported after the module path is set.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os
@@ -14,8 +12,14 @@ import traceback
 from importlib import import_module
 from urllib.parse import unquote
 
+lazy from django.conf import settings
+lazy from django.core.exceptions import ImproperlyConfigured
+lazy from django.db import connections
+
 from dibs import AppNotFound, Dibs, UsageError
 from dibs.worker.django_advice import advise_preparation
+lazy from dibs.django.discovery import failures, import_views, is_foreign
+lazy from dibs.django.registry import app_for
 
 log = logging.getLogger("dibs.worker")
 
@@ -44,10 +48,6 @@ def __getattr__(name: str) -> Dibs:
 
 
 def _load(alias: str, queues: list[str]) -> Dibs:
-    from django.core.exceptions import ImproperlyConfigured  # noqa: PLC0415
-
-    from dibs.django.registry import app_for  # noqa: PLC0415
-
     try:
         app = app_for(alias)
     except ImproperlyConfigured as error:
@@ -64,11 +64,6 @@ def _load(alias: str, queues: list[str]) -> Dibs:
 
 def _import_views() -> None:
     """Register the tasks that the web server imports through its URLs, with their schedules."""
-    from django.conf import settings  # noqa: PLC0415
-    from django.db import connections  # noqa: PLC0415
-
-    from dibs.django.discovery import failures, import_views  # noqa: PLC0415
-
     if isinstance(error := import_views(), UsageError):  # a refused schedule must not just stop ticking
         failures[settings.ROOT_URLCONF] = error
     elif error:
@@ -77,8 +72,6 @@ def _import_views() -> None:
 
 
 def _require_tasks() -> None:
-    from dibs.django.discovery import failures, is_foreign  # noqa: PLC0415
-
     for name, error in failures.items():
         if isinstance(error, UsageError) or not is_foreign(name):
             raise AppNotFound(f"{name} cannot be imported.{_advise(error)}") from error

@@ -1,7 +1,5 @@
 """Finds the Python that starts an embedded worker, and the imports by which its executors get the host's app."""
 
-from __future__ import annotations
-
 import os
 import sys
 import traceback

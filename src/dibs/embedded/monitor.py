@@ -3,8 +3,6 @@
 The thread owns the process and its socket; other threads reach them under the lock.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

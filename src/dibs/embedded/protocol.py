@@ -4,8 +4,6 @@ The host sends a `Launch` and the supervisor answers with a `Startup` before and
 of JSON. Later the host sends `STOP` or `DETACH`, or closes its end to have running jobs requeued at once.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -3,8 +3,6 @@
 No server passes that to its hooks, so this reads the state of gunicorn, uvicorn and uWSGI.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from contextlib import suppress

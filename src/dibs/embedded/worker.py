@@ -1,7 +1,5 @@
 """The context manager that `app.worker()` returns."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Collection, Iterator

@@ -3,8 +3,6 @@
 A manager that suppresses an exception makes the call return None. An error of a hook gets the hook's name.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext

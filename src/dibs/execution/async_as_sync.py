@@ -1,7 +1,5 @@
 """Runs a coroutine task in an executor that was started without an event loop. Each run gets a loop of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from typing import Any

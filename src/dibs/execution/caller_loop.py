@@ -5,8 +5,6 @@
 Cancelling the call cancels the running coroutines. It then waits for the running sync job and the stop hooks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -1,12 +1,10 @@
 """The checkpoints of one run: restores them, checks each value that is saved, and passes it to the run's watch."""
 
-from __future__ import annotations
-
 import time
 from _thread import allocate_lock  # bound before gevent can patch it
 from collections.abc import Callable, Sequence
 from copy import deepcopy
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -20,10 +18,9 @@ from dibs.model.serialization.value_paths import Path, format_path
 from dibs.outcome import JobInterrupted
 from dibs.system.forks import PID
 from dibs.text import notices
+lazy from dibs.current import Watch
+lazy from dibs.functions.signature import Signature
 
-if TYPE_CHECKING:
-    from dibs.current import Watch
-    from dibs.functions.signature import Signature
 #: The most fields that a warning names.
 _NAMED = 5
 

@@ -1,7 +1,5 @@
 """`app.drain()`: runs the ready jobs in this process, in place of a worker. For tests."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

@@ -3,8 +3,6 @@
 Such errors have no codes, so their words select the note. A note never changes the outcome of a job.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 

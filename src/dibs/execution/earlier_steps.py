@@ -1,7 +1,5 @@
 """Reads the steps that a job's earlier runs have saved. Missing entries are an error, not an empty journal."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple

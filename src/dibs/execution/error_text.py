@@ -1,7 +1,5 @@
 """Writes the text that is stored of an exception, so that `dibs.model.tracebacks` can read its classes from it."""
 
-from __future__ import annotations
-
 import traceback
 
 from dibs.model.tracebacks import CLASS_LINE, cause_class, frames_in, last_class, with_cause_class

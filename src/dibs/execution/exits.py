@@ -1,7 +1,5 @@
 """Gives `sys.exit()` and `os.fork()` inside a task the meaning that they have in a program."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

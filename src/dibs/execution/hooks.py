@@ -1,10 +1,8 @@
 """An app's extension points: the hooks that users register, and the integrations that dibs provides."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -13,16 +11,11 @@ from dibs.client.enqueuer import Send
 from dibs.current import CurrentJob, arguments_of
 from dibs.errors import BadArguments, BadTask
 from dibs.model import codec
-from dibs.model.deaths import DeathHandler
 from dibs.model.headers import user_headers
-from dibs.model.lazy_types import lazy_type
 from dibs.model.message import Message
-
-if TYPE_CHECKING:
-    from dibs.functions.signature import Signature
-    from dibs.task import AnyTask
-else:
-    Signature = lazy_type("dibs.functions.signature", "Signature")
+lazy from dibs.functions.signature import Signature
+lazy from dibs.model.deaths import DeathHandler
+lazy from dibs.task import AnyTask
 
 
 class JobCall:

@@ -1,7 +1,5 @@
 """The hooks around an executor's life: `on_start` and `on_stop`, sync, async or context managers."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack

@@ -4,8 +4,6 @@ A worker prints each entry itself, and `dibs.sentry` and `django.tasks` raise th
 inherited handlers that would do either again, and `Logger.callHandlers`, which Sentry's SDK patches.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

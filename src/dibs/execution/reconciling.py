@@ -4,10 +4,8 @@ The pass over waiting jobs (see `dibs.brokers.reconciling`) and the check of a d
 pending job gets only tags: its keys follow after its release, and one that has fanned out counts as running.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -18,9 +16,8 @@ from dibs.model.headers import FLOW, MAX_TAGS, NO_DEBOUNCE, OWN_TAGS, SCHEDULE, 
 from dibs.model.keys import Keys, read_keys, replace_keys
 from dibs.model.message import Message
 from dibs.task import AnyTask
-
-if TYPE_CHECKING:
-    from dibs.schedules.task_catalog import DerivedOptions
+lazy from dibs.model.flows import known_arguments
+lazy from dibs.schedules.task_catalog import DerivedOptions
 
 _Arguments = tuple[Sequence[Any], Mapping[str, Any]]
 #: A header that counts the deliveries that replaced keys. Two versions must not requeue each other's jobs forever.
@@ -46,8 +43,6 @@ def revise(message: Message, task: AnyTask, decoded: _Arguments) -> Message:
 
 def revise_pending(message: Message, task: AnyTask) -> Message:
     """Return a job that waits for other jobs with the tags of those arguments that have no placeholder."""
-    from dibs.model.flows import known_arguments  # noqa: PLC0415 -- only flows need it
-
     args, kwargs = known_arguments(message)
     decoded = list(map(_decode, args)), {name: _decode(value) for name, value in kwargs.items()}
     revised = _add_tags(message, task, decoded)

@@ -5,8 +5,6 @@ A broker only stores the outcome: see `brokers/sql/retries_and_ends.py` and
 `brokers/rabbitmq/queues/consumer/retry_publisher.py`. `worker/supervisor/crashes.py` decides after a crash.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dibs.execution.error_text import describe

@@ -1,6 +1,6 @@
 """Runs one call, and turns its result or exception into an outcome. `retries.py` decides after a failure."""
 
-from __future__ import annotations
+from __future__ import annotations  # or a field would import its lazy class
 
 import inspect
 import logging
@@ -10,7 +10,9 @@ import time
 from _thread import allocate_lock  # bound before gevent can patch it
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import asyncio
+lazy from concurrent.futures import Future, wait
 
 import msgspec
 
@@ -48,15 +50,11 @@ from dibs.outcome import (
 from dibs.system.forks import PID, known_pid
 from dibs.system.identity import host_name
 from dibs.text.logformat import FORMAT, one_line
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from dibs.execution.checkpoints import Saver
-    from dibs.execution.earlier_steps import StepHost
-    from dibs.functions.keys import KeyRule
-    from dibs.functions.signature import Signature
-    from dibs.model.journal_writer import FinishedStep, JournalWriter
+lazy from dibs.execution.checkpoints import Saver
+lazy from dibs.execution.earlier_steps import StepHost
+lazy from dibs.functions.keys import KeyRule
+lazy from dibs.functions.signature import Signature
+lazy from dibs.model.journal_writer import FinishedStep, JournalWriter
 
 #: Seconds that a drained job waits for another job, which another process may be running.
 _TIMEOUT = 5.0
@@ -139,8 +137,6 @@ class Unwatched:
 
     def open_journal(self, message: Message, lengths: Mapping[str, int]) -> JournalWriter:
         """Return the run's journal. Its entries are stored with the outcome."""
-        from dibs.model.journal_writer import JournalWriter  # noqa: PLC0415 -- most jobs have no journal
-
         journal: JournalWriter = vars(self).setdefault("journal", JournalWriter(message, lengths, self._pid))
         journal.is_closed = self._has_ended
         return journal
@@ -168,8 +164,6 @@ class Unwatched:
 
     def wait_for(self, id: str, ending: Future[Any]) -> None:  # noqa: A002 -- the word of the API
         """Raise unless that job ends soon, because this process runs no other job meanwhile."""
-        from concurrent.futures import wait  # noqa: PLC0415 -- an executor may need none of it
-
         wait([ending], _TIMEOUT)
         if not ending.done():
             raise ResultPending(
@@ -287,8 +281,6 @@ class Call(msgspec.Struct, frozen=True):
                 exit_child(error)
             if isinstance(error, passing):
                 raise
-            import asyncio  # noqa: PLC0415 -- already loaded by the running loop
-
             cause = None
             if isinstance(error, asyncio.CancelledError):
                 cause, running = watch.why_cancelled(error), asyncio.current_task()
@@ -338,8 +330,6 @@ class Call(msgspec.Struct, frozen=True):
         return self._raised(watch, error, started)
 
     async def _afailed(self, watch: Watch, error: BaseException, started: int) -> Outcome:
-        import asyncio  # noqa: PLC0415 -- already loaded by the running loop
-
         if watch.steps is not None:
             await watch.steps.await_end(started)
         for delay in watch.await_stop():

@@ -1,14 +1,12 @@
 """Turns a message into the call that it asks for, or into an outcome if there is nothing to call."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from typing import Any, NoReturn, Protocol
 
 import msgspec
 
@@ -35,10 +33,9 @@ from dibs.model.start_marks import bury_lost_run, has_start_mark
 from dibs.outcome import Dead, FannedOut, Outcome, RetryIn, clip_error, done_with
 from dibs.task import AnyTask, Task
 from dibs.text.spelling import advise_other_import
-
-if TYPE_CHECKING:
-    from dibs.functions.keys import KeyRule
-    from dibs.schedules.task_catalog import DerivedOptions
+lazy from dibs.functions.keys import KeyRule
+lazy from dibs.model.flows import inputs_of, problem_of, result_of
+lazy from dibs.schedules.task_catalog import DerivedOptions
 
 _Loaded = tuple[AnyTask, DecoratedBody | None]
 #: The shortest and the longest delay, in seconds, before a job of an unknown task or argument is delivered again.
@@ -183,8 +180,6 @@ class Runner:
 
     def _without_call(self, message: Message) -> Outcome | None:
         """Return the outcome of a flow's member whose task must not be called."""
-        from dibs.model.flows import problem_of, result_of  # noqa: PLC0415 -- only flows need it
-
         if (result := result_of(message)) is not None:  # a fan-out that `finish` left, or that 0.3.0 stored
             task = self._try_load(message.task or "")
             return done_with(result, message, (task.policy if task else self._default_policy).max_result_bytes)
@@ -317,8 +312,6 @@ def _too_late(message: Message) -> Dead | None:
 
 
 def _is_pending(message: Message) -> bool:
-    from dibs.model.flows import inputs_of  # noqa: PLC0415 -- only flows need it
-
     return bool(inputs_of(message))
 
 

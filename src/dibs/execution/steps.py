@@ -4,8 +4,6 @@ A call takes its number among the equal ones when it starts, so parallel calls k
 A call that fails gives its number back.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import threading
@@ -14,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from typing import Any, NoReturn
+lazy import asyncio
 
 from msgspec.structs import replace
 
@@ -124,16 +123,12 @@ class RunSteps:
         try:
             return await self._acall(step, args, kwargs)
         except JobInterrupted:
-            import asyncio  # noqa: PLC0415 -- already loaded by the running loop
-
             for delay in self._delays(None):
                 await asyncio.sleep(delay)
             raise
 
     async def _acall(self, step: StepSignature, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         __tracebackhide__ = True
-        import asyncio  # noqa: PLC0415 -- already loaded by the running loop
-
         call, loop = self._begin(step, args, kwargs), asyncio.get_running_loop()
         stored: asyncio.Future[None] = loop.create_future()
 
@@ -177,8 +172,6 @@ class RunSteps:
 
     async def await_end(self, started: int) -> None:
         """Do as `wait`."""
-        import asyncio  # noqa: PLC0415 -- already loaded by the running loop
-
         try:
             for delay in self._delays(started):
                 await asyncio.sleep(delay)

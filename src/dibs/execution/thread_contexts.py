@@ -4,8 +4,6 @@ A pool's thread goes on to work for other jobs. Once it runs, an inherited conte
 purpose, so only its start can tell them apart.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 import threading

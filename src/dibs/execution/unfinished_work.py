@@ -4,8 +4,6 @@ A decorator can hide that a task's body is a generator or a coroutine function, 
 A decorator that does not call the body at all, as a cache or a lock may decide, is not an error.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import itertools
@@ -15,6 +13,7 @@ from contextvars import ContextVar
 from threading import Thread
 from types import CellType, FunctionType
 from typing import Any
+lazy from concurrent.futures import Future
 
 from dibs.model.codec import SCALARS
 
@@ -65,8 +64,6 @@ class DecoratedBody:
 
 def is_unevaluated(value: Any) -> bool:
     """Tell whether a value is work that is still to be done."""
-    from concurrent.futures import Future  # noqa: PLC0415 -- only a result without a JSON form gets here
-
     if isinstance(value, Future) or hasattr(type(value), "_asyncio_future_blocking"):
         return not value.done()
     if isinstance(value, Thread):

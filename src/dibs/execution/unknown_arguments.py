@@ -3,8 +3,6 @@
 The runner requeues such a job as it does one of an unknown task. No worker knows the parameters of the others.
 """
 
-from __future__ import annotations
-
 import re
 
 from msgspec.structs import replace

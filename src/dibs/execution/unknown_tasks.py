@@ -3,8 +3,6 @@
 The runner limits the wait of each job. This class outlives the executors, and ends the wait of all jobs together.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from dibs.model.message import Message

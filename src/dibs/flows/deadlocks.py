@@ -9,19 +9,15 @@ so the children name the tasks that keep keys above them. If none of those still
 code, the job gets its key, and the broker makes the ancestor free it. See `dibs.model.covering`.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dibs.model.covering import covered_keys, find_kept_above
 from dibs.model.keys import Keys, read_keys
 from dibs.model.message import Message
 from dibs.outcome import Bury
-
-if TYPE_CHECKING:
-    from dibs.functions.keys import KeyRule
+lazy from dibs.functions.keys import KeyRule
 
 #: Returns the rule of the task with this name. None if it has no keys, or if the worker lacks it.
 FindRule = Callable[[str], "KeyRule | None"]

@@ -1,7 +1,5 @@
 """Turns a result with placeholders into an outcome: the job's children, what they inherit, and the keys it keeps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Turns prepared calls, with all that they wait for, into the messages of flows. Nothing here is recursive."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 

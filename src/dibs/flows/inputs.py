@@ -1,7 +1,5 @@
 """Finds the prepared calls that one call or one result waits for, and writes the body that names them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import Any

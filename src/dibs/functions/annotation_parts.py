@@ -1,7 +1,5 @@
 """Lists all that an annotation names, also through aliases and the fields of classes."""
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 import typing

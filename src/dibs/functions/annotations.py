@@ -4,8 +4,6 @@ pydantic restores the parts of an annotation that name its types, such as `Email
 that names none of them is never changed, so importing pydantic changes no other task.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import re
@@ -25,6 +23,7 @@ from dibs.model.codec import SCALARS, one_line
 from dibs.model.serialization.decoders import make_decoder
 from dibs.model.serialization.encrypted import SECRET_MODULE, is_secret
 from dibs.model.serialization.pydantic_values import TAG_MEMBERS, is_from_pydantic, make_adapter
+lazy from dibs.functions.round_trip import find_unknown_class
 
 #: The levels, and the items per level, from which the type of a value is described.
 _LEVELS, _ITEMS = 2, 100
@@ -94,8 +93,6 @@ def find_problem(hint: Any) -> str | None:
     """Return why an annotation, or a part of it, cannot be restored from JSON."""
     if hint in (Any, typing.NoReturn, typing.Never, *SCALARS):
         return None
-    from dibs.functions.round_trip import find_unknown_class  # noqa: PLC0415 -- simple tasks need no `msgspec.inspect`
-
     try:
         unknown = find_unknown_class(make_decoder(hint).type)
     except Exception as error:  # noqa: BLE001 -- see `make_decoder`

@@ -5,8 +5,6 @@ its union and loses something, the job's note tells the caller. Bytes that pydan
 arguments too, because no reader could notice that. No warning shows a value or the key of a dict.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

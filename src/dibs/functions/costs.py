@@ -1,7 +1,5 @@
 """Finds the cost of a job in its arguments or its headers. See `Limit.cost`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any

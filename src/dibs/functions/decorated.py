@@ -4,21 +4,17 @@ A call is valid if it fits the parameters that the decorators leave to the calle
 wrapper's source can only allow further calls, and a wrong reading of it refuses no call and kills no stored job.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from dibs.errors import BadArguments, BadTask
 from dibs.functions.decorators import OuterParameters, read_parameters
 from dibs.functions.signature import Selector, Signature
-
-if TYPE_CHECKING:
-    from dibs.functions.signature import Inputs
+lazy from dibs.functions.signature import Inputs
 
 
 def make_signature(

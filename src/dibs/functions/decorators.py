@@ -4,8 +4,6 @@
 where `wrapper_source.py` can read them. Any other decorator is named in the error of a call that does not fit.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Checks, encodes and decodes a stream's items or a step's results, as `signature.py` does it for arguments."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dibs.functions.decorators import read_parameters

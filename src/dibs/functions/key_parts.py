@@ -4,8 +4,6 @@
 which the app computes them again after the hooks. The draft is removed before the job is stored.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ A pattern is a regular expression for a value's JSON. It has only syntax that Py
 """
 # ruff: noqa: SLF001 -- a name without an underscore on `Signature` would be public
 
-from __future__ import annotations
-
 from contextlib import suppress
 from copy import copy
 

@@ -1,7 +1,5 @@
 """Computes the keys of a call. Equal arguments must give equal keys in every process and every version of dibs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

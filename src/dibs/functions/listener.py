@@ -1,7 +1,5 @@
 """A function that takes the raw messages of one queue, and the checks of that function."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import FunctionType, MethodType
 from typing import Any
@@ -11,6 +9,7 @@ import msgspec
 from dibs.model.message import Message
 from dibs.model.options import Options, Policy
 from dibs.text import notices
+lazy from dibs.functions.signature import check_function, is_async
 
 
 class Listener(msgspec.Struct, frozen=True):
@@ -25,8 +24,6 @@ class Listener(msgspec.Struct, frozen=True):
 
 def make_listener(function: Callable[[Message], Any], policy: Policy, options: Options) -> Listener:
     """Check a function and return it as a listener, or raise `BadTask`."""
-    from dibs.functions.signature import check_function, is_async  # noqa: PLC0415 -- keeps `import dibs` light
-
     check_function(function)
     return Listener(function, policy, options, is_async(function))
 

@@ -3,8 +3,6 @@
 A script and its worker must give its tasks the same names. An embedded worker repeats the imports that built the app.
 """
 
-from __future__ import annotations
-
 import os
 import os.path
 import sys

@@ -1,7 +1,5 @@
 """Gives equal values one JSON form, in every process and every version of dibs, so that they can be keys."""
 
-from __future__ import annotations
-
 import dataclasses
 from contextlib import suppress
 from typing import Any, cast

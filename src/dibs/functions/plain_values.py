@@ -3,8 +3,6 @@
 Those are results, and arguments with a placeholder. Their other parts need not fit their annotations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import repeat
 from typing import Any

@@ -4,8 +4,6 @@ A conversion that an annotation asks for is no change: a str may become a date, 
 behaviour and a type that no annotation restores are changes. The texts never show a value.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import enum
 import functools

@@ -4,8 +4,6 @@ The items are read as columns, such as one field of all objects, and the loops o
 in a column that change in the same way, the first stands for the others.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence

@@ -1,8 +1,6 @@
 """Checks the secrets of a new call, and encrypts the plain values of a job that is older than its annotation."""
 # ruff: noqa: SLF001 -- a name without an underscore on `Secret` would be public
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Gives the decrypted JSON of a secret its type. No text from here shows the value."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import re

@@ -3,8 +3,6 @@
 It is imported on demand, because `inspect` would add a sixth to the time of `import dibs`.
 """
 
-from __future__ import annotations
-
 import inspect
 import operator
 import os
@@ -14,7 +12,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from contextlib import suppress
 from copy import deepcopy
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec import UNSET
@@ -47,20 +45,21 @@ from dibs.model.serialization.encrypted import ANNOTATE, MARK, SECRET_MODULE, No
 from dibs.model.serialization.value_paths import find_unwritable, format_path
 from dibs.process.lazy_property import LazyProperty
 from dibs.text import migration_hints, notices
+lazy from dibs.functions.arrivals import ArrivalCheck
+lazy from dibs.functions.plain_values import refuse_plain
+lazy from dibs.functions.round_trip import ChangeReporter
+lazy from dibs.functions.secret_arguments import check_secrets, decode_encrypting
+lazy from dibs.model.message import Message
 
-if TYPE_CHECKING:
-    from dibs.functions.arrivals import ArrivalCheck
-    from dibs.functions.round_trip import ChangeReporter
-    from dibs.model.message import Message
 
-    class Inputs(typing.Protocol):
-        """The inputs of a call that waits for other jobs."""
+class Inputs(typing.Protocol):
+    """The inputs of a call that waits for other jobs."""
 
-        has_ended: bool
+    has_ended: bool
 
-        def encode(self, value: Any) -> bytes:
-            """Return the JSON of a value that has placeholders."""
-            ...
+    def encode(self, value: Any) -> bytes:
+        """Return the JSON of a value that has placeholders."""
+        ...
 
 
 _Kind = inspect.Parameter
@@ -230,8 +229,6 @@ class Signature:
     def _refuse_plain(self, name: str, value: Any) -> None:
         """Raise `BadArguments` if a value that is not decoded is plain where its annotation has a `Secret`."""
         if name in self._with_secrets:
-            from dibs.functions.plain_values import refuse_plain  # noqa: PLC0415 -- only secrets need it
-
             refuse_plain(self._hint_of(name), self._to_writable(name, value))
 
     def _to_writable(self, name: str, value: Any) -> Any:
@@ -342,8 +339,6 @@ class Signature:
             self._warn_of_change(name, sent, arriving)
 
     def _check_secrets(self, name: str, sent: Any, arriving: Any) -> None:
-        from dibs.functions.secret_arguments import check_secrets  # noqa: PLC0415 -- only secrets need it
-
         check_secrets(self._subject(name), sent, arriving)
 
     def _warn_of_change(self, name: str, sent: Any, arriving: Any, *, may_warn: bool = True) -> None:
@@ -374,8 +369,6 @@ class Signature:
 
     @LazyProperty
     def _changes(self) -> ChangeReporter:
-        from dibs.functions.round_trip import ChangeReporter  # noqa: PLC0415 -- simple calls need no `msgspec.inspect`
-
         hints = {name: decoder.type for name, decoder in self._decoders.items()}
         declared = {name: self._declared_hint(name) for name in self._input_checks}
         return ChangeReporter(hints, declared, hides_keys=self._is_private)
@@ -385,8 +378,6 @@ class Signature:
         """None unless pydantic restores a part of the result."""
         with suppress(BadTask):  # the caller gets that error
             if uses_pydantic(hint := self._declared_hint("return")) and self._result_decoder.type is not Any:
-                from dibs.functions.arrivals import ArrivalCheck  # noqa: PLC0415 -- only pydantic needs it
-
                 return ArrivalCheck(f"The result of task {self._name}", "result", hint, self._result_decoder)
         return None
 
@@ -396,8 +387,6 @@ class Signature:
         checks = {}
         for name, decoder in self._decoders.items():
             if decoder.type is not Any and uses_pydantic(hint := self._declared_hint(name)):
-                from dibs.functions.arrivals import ArrivalCheck  # noqa: PLC0415 -- only pydantic needs it
-
                 checks[name] = ArrivalCheck(self._subject(name), name, hint, decoder)
         return checks
 
@@ -760,8 +749,6 @@ class Signature:
         except msgspec.ValidationError as error:
             if is_new or not isinstance(error.__cause__, NotEncrypted):
                 raise
-        from dibs.functions.secret_arguments import decode_encrypting  # noqa: PLC0415 -- only secrets need it
-
         value = decode_encrypting(decoder.type, data)
         if decoder not in self._misfits:
             self._misfits.add(decoder)

@@ -1,7 +1,5 @@
 """Checks a step's function, identifies its calls, and encodes and decodes its results."""
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import math

@@ -4,8 +4,6 @@ pydantic takes the first of a union's members that fit equally well. dibs never 
 program may send the same JSON for that member. It only reports a value that belongs to another member.
 """
 
-from __future__ import annotations
-
 import functools
 import typing
 from collections.abc import Iterable, Iterator, Mapping

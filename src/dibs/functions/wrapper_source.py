@@ -4,8 +4,6 @@ There is an answer only if each call of the wrapped function passes on all that 
 positional arguments at the same places. No code of the wrapper runs.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import inspect

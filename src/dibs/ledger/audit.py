@@ -1,7 +1,5 @@
 """The record of one action of an operator, how long it is kept, and its description, which the caller escapes."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Callable
 

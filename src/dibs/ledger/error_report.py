@@ -1,7 +1,5 @@
 """The result of `app.control.errors`: groups of errors in a range of time. Times are ms since 1970."""
 
-from __future__ import annotations
-
 import datetime as dt
 
 import msgspec

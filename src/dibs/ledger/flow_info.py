@@ -1,7 +1,5 @@
 """The values in which `app.control` describes flows. Times are ms since 1970, and durations are seconds."""
 
-from __future__ import annotations
-
 import datetime as dt
 from typing import Literal
 

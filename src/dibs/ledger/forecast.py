@@ -1,7 +1,5 @@
 """When a queue will be empty, and the count of new jobs from which that is computed. Times are ms since 1970."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """The values in which the ledger describes a job. Times are ms since 1970."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -10,12 +8,13 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from dibs.errors import BadOption
-from dibs.model import tracebacks
 from dibs.model.headers import JOURNAL, STEPS
 from dibs.model.message import Delivery, to_datetime
 from dibs.model.selection import TagFilter
 from dibs.model.values import Value
 from dibs.outcome import Run
+lazy from dibs.model import tracebacks
+lazy from dibs.model.error_groups import kind_of
 
 #: The state of a job. It is "pending" while it waits for other jobs of its flow.
 Status = Literal["pending", "delayed", "ready", "running", "done", "dead", "cancelled"]
@@ -240,8 +239,6 @@ class JobInfo(msgspec.Struct, Value, frozen=True, kw_only=True):
     @property
     def error_group(self) -> str | None:
         """The id of the group of its last failure. None unless it is a dead letter, or has failed and not ended."""
-        from dibs.model.error_groups import kind_of  # noqa: PLC0415 -- keeps `import dibs` light
-
         if self.status == "dead":
             return None if self.reason == "dependency" else kind_of(self.task, self.reason or "", self.error).id
         has_failed = self.attempt > 1 or self.crashes > 0

@@ -1,7 +1,5 @@
 """The values with which a ledger answers the readers of journals. See `dibs.model.journal`."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

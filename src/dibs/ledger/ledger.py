@@ -1,9 +1,8 @@
 """The contract for queries to a broker's ledger. `tests/conformance/operations/test_ledger.py` holds it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
+lazy from concurrent.futures import Future
 
 from dibs.ledger.job_info import (
     Backlog,
@@ -20,21 +19,17 @@ from dibs.ledger.job_info import (
 )
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.ledger.statistics import Failure, Minute, PastRuns
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future  # it imports logging, and `import dibs` must be fast
-
-    from dibs.ledger.audit import AuditRecord
-    from dibs.ledger.error_report import ErrorReport
-    from dibs.ledger.forecast import RecentArrivals
-    from dibs.ledger.journal_pages import JournalPage, PageRequest
-    from dibs.ledger.periods import Window
-    from dibs.ledger.releases import Release
-    from dibs.ledger.task_sums import SumsByStart
-    from dibs.ledger.timing import Timing
-    from dibs.model.error_groups import LetterGroup
-    from dibs.model.message import Message
-    from dibs.model.selection import Selection
+lazy from dibs.ledger.audit import AuditRecord
+lazy from dibs.ledger.error_report import ErrorReport
+lazy from dibs.ledger.forecast import RecentArrivals
+lazy from dibs.ledger.journal_pages import JournalPage, PageRequest
+lazy from dibs.ledger.periods import Window
+lazy from dibs.ledger.releases import Release
+lazy from dibs.ledger.task_sums import SumsByStart
+lazy from dibs.ledger.timing import Timing
+lazy from dibs.model.error_groups import LetterGroup
+lazy from dibs.model.message import Message
+lazy from dibs.model.selection import Selection
 
 
 class Ledger(Protocol):

@@ -7,8 +7,6 @@
 Hours and days repeat what the minutes hold, so that a long range reads few rows.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dibs.ledger.statistics import MINUTE

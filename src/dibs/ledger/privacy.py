@@ -4,10 +4,7 @@ A broker leaves out the data of a job with the stored mark. The functions with `
 job of such a task. A progress note and a result that exists are only for the job's handle.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -15,10 +12,8 @@ from msgspec.structs import asdict, replace
 from dibs.ledger.job_info import JobInfo, Progress
 from dibs.ledger.snapshot import Running, WorkerInfo
 from dibs.ledger.statistics import Failure
-
-if TYPE_CHECKING:
-    from dibs.ledger.error_report import ErrorGroup
-    from dibs.model.error_groups import LetterGroup
+lazy from dibs.ledger.error_report import ErrorGroup
+lazy from dibs.model.error_groups import LetterGroup
 
 
 class _GroupedJobInfo(JobInfo, frozen=True, kw_only=True):

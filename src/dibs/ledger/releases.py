@@ -1,7 +1,5 @@
 """The releases of the application, which workers report from `DIBS_RELEASE`. Times are ms since 1970."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """Finds the running jobs in a worker's snapshot, which also lists the jobs that executors have prefetched."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

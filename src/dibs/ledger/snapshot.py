@@ -1,7 +1,5 @@
 """The report that a worker publishes about once a second. Times are ms since 1970."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dibs.ledger.job_info import Progress

@@ -1,7 +1,5 @@
 """The Python stack of a running job. It has no local variables."""
 
-from __future__ import annotations
-
 import datetime as dt
 
 import msgspec

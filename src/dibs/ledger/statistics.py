@@ -1,7 +1,5 @@
 """The ledger's summary of recent activity: totals by minute, and runs in order. Times are ms since 1970."""
 
-from __future__ import annotations
-
 import msgspec
 
 #: The length of a `Minute`, in ms.

@@ -1,7 +1,5 @@
 """Sums a batch of outcomes by queue and minute, for the statistics. It does not depend on any store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """The sums of each task's runs, in ms. Sums of several periods can be added up, including their histograms."""
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 

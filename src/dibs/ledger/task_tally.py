@@ -3,8 +3,6 @@
 A run counts in the minute in which it ended. Its time is divided among the minutes in which it ran.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 

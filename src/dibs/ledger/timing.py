@@ -1,7 +1,5 @@
 """The times of a job without its other fields, so that those of a whole flow can be read."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dibs.ledger.job_info import Status

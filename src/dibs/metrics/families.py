@@ -1,7 +1,5 @@
 """The metrics of queues and workers, from the broker's counts and the workers' snapshots. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from dibs.brokers.contract import QueueInfo

@@ -1,7 +1,5 @@
 """Metrics of unique and limited jobs. Keys are never labels: they contain arguments and are unbounded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from dibs.brokers.gate import GateReport, LimitInfo

@@ -1,7 +1,5 @@
 """Metrics of declared schedules. Those added at run time have none, because users choose their names and number."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from dibs.brokers.contract import Broker

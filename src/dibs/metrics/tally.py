@@ -4,8 +4,6 @@ One thread adds batches, and any thread may read. Its memory is bounded by the a
 any task, so all unknown tasks are counted as one.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from operator import sub

@@ -4,8 +4,6 @@ A wrong type and a value out of range get different errors. `name` is the option
 "retries" or "Retry(delay", and `rule` completes the sentence "must be …".
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import operator

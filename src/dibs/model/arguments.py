@@ -1,21 +1,16 @@
 """A job's arguments by parameter name, for hooks. They are decoded from the message, and only when a hook asks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
+lazy import inspect
+
+lazy from msgspec import Raw
 
 from dibs.errors import BadArguments
 from dibs.model import codec
 from dibs.model.flows import known_arguments
-
-if TYPE_CHECKING:
-    import inspect
-
-    from msgspec import Raw
-
-    from dibs.model.message import Message
+lazy from dibs.model.message import Message
 
 
 class Parameters(Protocol):

@@ -1,8 +1,7 @@
 """How long to wait before the next attempt."""
 
-from __future__ import annotations
-
 import math
+lazy import random
 
 import msgspec
 
@@ -49,6 +48,4 @@ class Backoff(msgspec.Struct, Value, frozen=True, kw_only=True):
             delay = float(self.limit)
         if not self.jitter:
             return delay
-        from random import uniform  # noqa: PLC0415 -- keeps `import dibs` light
-
-        return delay * uniform(0.5, 1.0)  # "equal jitter": Brooker, AWS Architecture Blog, 2015
+        return delay * random.uniform(0.5, 1.0)  # "equal jitter": Brooker, AWS Architecture Blog, 2015

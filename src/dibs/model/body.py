@@ -4,8 +4,6 @@ A member of a flow can have further keys, which `dibs.model.flows` sets. A decor
 position. So its body has them by position too, and the header `KEYWORDS` has their names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, cast
 

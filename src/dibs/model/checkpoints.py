@@ -3,8 +3,6 @@
 All are headers of the job, so retries, dead letters and moves carry them without knowing them.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Collection, Mapping
 from typing import Any, ClassVar

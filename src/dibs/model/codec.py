@@ -3,8 +3,6 @@
 Never pickle, because any program can write to a queue.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import threading

@@ -7,10 +7,9 @@ A deployment can give a job a key that one of its ancestors keeps. The broker th
 so no job waits for its own ancestor. If the present code would cause that again, see `dibs.flows.deadlocks`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 from typing import Any
+lazy import hashlib
 
 from msgspec.structs import replace
 
@@ -91,6 +90,4 @@ def _read_ancestry(headers: Mapping[str, Any]) -> str:
 
 
 def _digest(key: str) -> str:
-    import hashlib  # noqa: PLC0415 -- a broker does not need it
-
     return hashlib.sha256(key.encode()).hexdigest()[:16]

@@ -3,8 +3,6 @@
 The supervisor builds them, because it sees every death, and the broker stores them with the dead letter.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The diagnostics that a broker collects for the checks of `dibs doctor`. Times are ms since 1970."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

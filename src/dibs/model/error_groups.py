@@ -6,19 +6,16 @@ An id is a pure function of what every version of dibs stores with a failure. It
 line numbers or on the folder of a release. Ids are stored, so the rule must not change.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+lazy import hashlib
 
 import msgspec
 
 from dibs.model.tracebacks import Frame, frames_in, last_class, last_gist, member_frames, without_message, wrapped_in
-
-if TYPE_CHECKING:
-    from dibs.outcome import Cause
+lazy from dibs.outcome import Cause
 
 #: The characters of an id.
 ID_LENGTH = 10
@@ -100,8 +97,6 @@ def group_letters(causes: Iterable[Cause]) -> list[LetterGroup]:
 
 @functools.lru_cache(256)
 def _kind_of(task: str | None, reason: str, error: str) -> ErrorKind:
-    import hashlib  # noqa: PLC0415 -- keeps `import dibs` light
-
     frames = frames_in(error)
     # Without a traceback, another kind of text can look like an exception: "shop.charge: an argument is missing".
     exception = (last_class(error) or "").rpartition(".")[2]

@@ -5,8 +5,6 @@ worker of any version can run it. Its placeholders are texts with a random marke
 `release` replaces them without decoding the arguments. Brokers read bodies only through this module.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import zlib
@@ -18,12 +16,12 @@ import msgspec
 from msgspec.structs import replace
 
 from dibs.errors import MessageTooLarge
-from dibs.model.body import Awaited, Body, as_written, read_body, read_runnable
 from dibs.model.headers import FLOW, NEEDED, TAGS
 from dibs.model.keys import read_keys, with_keys
 from dibs.model.message import Message
-from dibs.model.tracebacks import raised_in
 from dibs.outcome import MOST_RESULT_BYTES, RESULT_BYTES, Done, advise_on_size, done_with
+lazy from dibs.model.body import Awaited, Body, as_written, read_body, read_runnable
+lazy from dibs.model.tracebacks import raised_in
 
 __all__ = [
     "FILLED_BYTES",

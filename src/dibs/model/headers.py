@@ -4,8 +4,6 @@ Every broker keeps unknown headers over retries, replays and moves, so a new fie
 change in a broker. Any program can write a header, so the readers here ignore invalid values and never raise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

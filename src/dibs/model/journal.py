@@ -9,8 +9,6 @@ A job that has a journal has the header `JOURNAL`, so no other job pays for one.
 runs' entries. On RabbitMQ, a job lacks the header if its worker has died.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ A run writes each stream again from the checkpoint, and readers skip what they h
 the journal. It stores no item again, because a job that polls may repeat the items of its steps a thousand times.
 """
 
-from __future__ import annotations
-
 import os
 from _thread import allocate_lock  # bound before gevent can patch it
 from collections import deque

@@ -5,11 +5,11 @@ so a supervisor does it for calls from SQL and for stored schedules. A producer 
 that has one anyway keeps its key, and is never merged.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Mapping
 from typing import Any
+lazy import hashlib
+lazy import json
 
 import msgspec
 from msgspec.structs import replace
@@ -94,8 +94,5 @@ def _propagated() -> Collection[str]:
 
 
 def _digest(base: str, values: dict[str, Any]) -> str:
-    import hashlib  # noqa: PLC0415 -- a plain job needs neither
-    import json  # noqa: PLC0415
-
     text = json.dumps([base, values], sort_keys=True, default=repr)  # another program's header may be binary
     return hashlib.sha256(text.encode()).hexdigest()[:32]

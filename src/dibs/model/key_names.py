@@ -1,7 +1,5 @@
 """Compares a job's keys with a task by the names in their labels, which needs neither arguments nor user code."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

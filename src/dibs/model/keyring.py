@@ -3,20 +3,19 @@
 Error reports such as Sentry's show the variables of each frame. So a frame that raises has no key and no plain text.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
+lazy import base64
+lazy import hashlib
+
+lazy from cryptography.fernet import Fernet, InvalidToken
 
 from dibs.errors import SecretError
 from dibs.text.escaping import trimmed
-
-if TYPE_CHECKING:
-    from cryptography.fernet import Fernet
+lazy from dibs.text.commands import install_command
 
 VARIABLE = "DIBS_SECRET_KEYS"
 
@@ -31,9 +30,6 @@ class _Key:
     """A key, whose `repr` does not show it."""
 
     def __init__(self, material: bytes) -> None:
-        import base64  # noqa: PLC0415 -- keeps `import dibs` light
-        import hashlib  # noqa: PLC0415
-
         self._text = base64.urlsafe_b64encode(material)
         self.id = hashlib.sha256(self._text).hexdigest()[:8]
 
@@ -52,13 +48,10 @@ class _Key:
 @functools.cache
 def _import_cipher() -> tuple[type[Fernet], type[Exception]]:
     try:
-        from cryptography.fernet import Fernet, InvalidToken  # noqa: PLC0415 -- optional
+        return Fernet, InvalidToken
     except ImportError as error:
-        from dibs.text.commands import install_command  # noqa: PLC0415 -- keeps `import dibs` light
-
         text = f"Secret needs the package cryptography ({error}). Install it: {install_command('secrets')}"
         raise SecretError(text) from error
-    return Fernet, InvalidToken
 
 
 class Keyring:
@@ -139,8 +132,6 @@ def _parse_text(text: str) -> Sequence[_Key | str]:
 
 
 def _parse_key(word: str) -> _Key | str:
-    import base64  # noqa: PLC0415 -- keeps `import dibs` light
-
     found = re.fullmatch(_KEY, word)
     if found is None:
         return _IN_LIST if word.lstrip("\"'").startswith("[") else _INVALID

@@ -4,8 +4,6 @@ A job with keys is a gated job. The keys stay the same over retries, replays and
 arguments, which can be guessed, so only the labels may be shown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Mapping
 from types import MappingProxyType
 from typing import Annotated, Any, NamedTuple

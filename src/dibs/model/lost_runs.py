@@ -5,8 +5,6 @@ dead one. So a broker gives such a job and its keys to nobody for a whole lease 
 supervisors know the option from the job's header.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dibs.model.headers import ON_LOST

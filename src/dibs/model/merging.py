@@ -1,7 +1,5 @@
 """What happens when a unique call meets a job of its key. The rules are the same on every broker."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dibs.model.checkpoints import (
@@ -28,6 +26,7 @@ from dibs.model.headers import (
 )
 from dibs.model.keys import KEYS, LONGEST, Keys, read_keys, with_keys
 from dibs.model.message import Message, now_ms, without_headers
+lazy from dibs.model.covering import is_kept_above
 
 #: The headers that stay with a job when it takes the content of a call.
 _OF_JOB = (SCHEDULE, TICK, TICK_DISTANCE, JOURNAL, STEPS)
@@ -176,8 +175,6 @@ def mark_follow_up(call: Message, running: Message) -> Message:
     """Keep a call that a running job makes with its own or an ancestor's key from being merged into that job."""
     if KEYS not in call.headers or (keys := read_keys(call.headers)) is None or not keys.unique:
         return call
-    from dibs.model.covering import is_kept_above  # noqa: PLC0415 -- a plain job does not need it
-
     own = read_keys(running.headers)
     is_own = (own is not None and own.unique == keys.unique) or is_kept_above(keys.unique, running.headers)
     return with_keys(call, replace(keys, skips=False, follows=running.id)) if is_own else call

@@ -1,12 +1,11 @@
 """A message and its delivery to a worker. Neither knows how a broker stores it or how a task reads its body."""
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 import os
 import time
 from typing import Any, Protocol, overload
+lazy import json
 
 import msgspec
 
@@ -113,8 +112,7 @@ class Message(msgspec.Struct, Value, frozen=True, kw_only=True, omit_defaults=Tr
         try:
             return msgspec.json.decode(self.body)
         except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
-            import json  # noqa: PLC0415 -- keeps `import dibs` light
-
+            pass
         try:  # slower, but it also reads UTF-16 and UTF-32, a byte order mark, NaN and half a surrogate pair
             return json.loads(self.body)
         except (ValueError, RecursionError) as error:

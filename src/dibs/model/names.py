@@ -1,7 +1,5 @@
 """Checks that every broker accepts a queue name, a task name or a job id."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from uuid import UUID
 

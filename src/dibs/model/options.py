@@ -4,8 +4,6 @@
 applies, and `Policy`, which the executor applies.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import sys

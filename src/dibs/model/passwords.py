@@ -3,8 +3,6 @@
 A password that dibs passes on is `Hidden`. A function that handles one as plain text, as in a URL, is `sealed`.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Paused tasks: the value, and the rule for which jobs a pause stops. No I/O."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Iterable, Mapping
 

@@ -4,8 +4,6 @@ The stored mark decides what a broker keeps, so the handle of an unmarked job st
 Everything that is shown or logged follows `PrivateTasks`. See `dibs.ledger.privacy` for what that leaves out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Filters as values, the same on every broker: a condition on a tag, and a selection of dead letters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NoReturn
 
@@ -11,6 +9,7 @@ from dibs.errors import UsageError
 from dibs.model.headers import FLOW
 from dibs.model.message import Message, enqueue_time, now_ms
 from dibs.outcome import DeadLetter, cause_of
+lazy from dibs.model.error_groups import kind_of
 
 
 class Prefix:
@@ -122,8 +121,6 @@ def _is_later(letter: DeadLetter, time: int) -> bool:
 
 def is_in_group(group: str, task: str | None, reason: str | None, error: str | None) -> bool:
     """Tell whether a failure belongs to the group with this id. See `kind_of` for the other arguments."""
-    from dibs.model.error_groups import kind_of  # noqa: PLC0415 -- keeps `import dibs` light
-
     return kind_of(task, reason, error).id == group
 
 

@@ -3,8 +3,6 @@
 Sizes are counted as AMQP counts them, so that an accepted message can move to any broker. Reading never checks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sized
 from itertools import islice
 from typing import Any

@@ -4,8 +4,6 @@ Its executor waits until the broker has stored the mark, and only then calls the
 is buried. Counts of redeliveries cannot replace it, because they include jobs that were only prefetched.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from msgspec.structs import replace

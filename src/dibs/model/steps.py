@@ -4,8 +4,6 @@ The journal only grows, so a step is discarded in the job's header: see `SavedSt
 journal is whole. Each step has the next place in its epoch, and a ledger loses its oldest entries first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 

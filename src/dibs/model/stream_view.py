@@ -4,8 +4,6 @@ The view has a checksum for each item, which covers the items before it too. So 
 again, and the id of a chunk can prove what its reader has seen.
 """
 
-from __future__ import annotations
-
 import re
 from array import array
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Turns values into tags, and checks the limits on tags. `headers.py` reads tags from a message."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

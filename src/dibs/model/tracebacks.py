@@ -7,8 +7,6 @@ The error is the last exception, or the `error` of `raise Retry from error`. The
 they are computed from the last exception. So the text must still end with the `Retry`.
 """
 
-from __future__ import annotations
-
 import builtins
 import re
 from typing import NamedTuple

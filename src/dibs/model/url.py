@@ -1,7 +1,5 @@
 """The parts of a broker URL, and URLs without their passwords. `dibs.brokers.url` parses them."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Describes a public value to pydantic, for responses and for OpenAPI. Only pydantic's hooks import this module."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Callable
 from functools import cache

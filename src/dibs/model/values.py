@@ -3,11 +3,11 @@
 Without a return annotation, FastAPI encodes `vars(value)`. With one, pydantic calls the hooks of `Value`.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import sys
 from typing import Any
+
+lazy from dibs.model.value_schema import build_schema, serializer_of
 
 
 class Value:
@@ -22,8 +22,6 @@ class Value:
     @classmethod
     def __get_pydantic_core_schema__(cls, _source: object, handler: Any) -> Any:
         """Describe the class for an annotation that names it."""
-        from dibs.model.value_schema import build_schema  # noqa: PLC0415 -- imports pydantic
-
         return build_schema(cls, field_names(cls), shown_fields, handler)
 
     @property
@@ -31,8 +29,6 @@ class Value:
         """The serializer for an annotation that does not name the class, such as `dict`."""
         if "pydantic" not in sys.modules:  # debuggers and mocks read every attribute
             raise AttributeError("__pydantic_serializer__")
-        from dibs.model.value_schema import serializer_of  # noqa: PLC0415 -- imports pydantic
-
         kind: type = type(self)
         return serializer_of(kind)
 

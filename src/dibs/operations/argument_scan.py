@@ -4,8 +4,6 @@ A term is compared with the job's tag of that name, or else with its argument. J
 left to the index of tags.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import time

@@ -3,10 +3,7 @@
 A body has only the names of keyword arguments. The others come from the app's code, or else are positions from 1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -18,9 +15,7 @@ from dibs.model.flows import readable_body
 from dibs.model.message import Message
 from dibs.model.serialization.encrypted import has_secret, with_labels
 from dibs.text.escaping import visible
-
-if TYPE_CHECKING:
-    from dibs.task import AnyTask
+lazy from dibs.task import AnyTask
 
 #: The size above which lists and searches do not read a job's arguments.
 TOO_LARGE = f"over {BODY_BYTES // 1024} KiB"

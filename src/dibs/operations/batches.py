@@ -1,7 +1,5 @@
 """Reads and changes any number of jobs in batches."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec.structs import replace

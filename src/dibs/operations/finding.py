@@ -3,8 +3,6 @@
 A page merges two lists that share no job: one from the index of tags, and one from an `ArgumentScan`.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Limits and unique keys as the command line and the dashboard read and change them."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Mapping

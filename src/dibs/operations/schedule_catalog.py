@@ -1,7 +1,5 @@
 """Describes an app's tasks for the stored schedules, waiting jobs and SQL calls that follow their options."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable
 
@@ -11,6 +9,7 @@ from dibs.limit import Unique, check_names
 from dibs.model.key_names import KeyNames
 from dibs.schedules.task_catalog import NO_DECLARATION, Catalog, DerivedOptions, FurtherLimit, TaskEntry
 from dibs.task import AnyTask
+lazy from dibs.operations import sql_parts
 
 
 def make_catalog(tasks: Iterable[AnyTask], queues: frozenset[str], *, is_complete: bool) -> Catalog:
@@ -69,8 +68,6 @@ def _add_sql_parts(entry: TaskEntry, task: AnyTask) -> TaskEntry:
     entry = replace(entry, has_checkpoints=bool(task.signature.checkpoints))
     if entry.declaration == NO_DECLARATION:
         return entry
-    from dibs.operations import sql_parts  # noqa: PLC0415 -- `msgspec.inspect` is slow to import
-
     return sql_parts.add_parts(entry, task, _unique_of(task))
 
 

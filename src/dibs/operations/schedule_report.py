@@ -1,7 +1,5 @@
 """Describes stored schedules for people, with the current state of their unfinished jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """`app.schedules`: declares, stores and reports schedules. The command line and the dashboard use it too."""
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
@@ -29,6 +27,8 @@ from dibs.schedules.registrations import pack
 from dibs.schedules.rules import Cron, Every
 from dibs.schedules.task_catalog import Catalog, Origin, follow, pack_catalog, with_origin
 from dibs.task import AnyTask
+lazy from dibs.operations.actions import audit
+lazy from dibs.operations.schedule_report import describe
 
 
 @guarded_methods
@@ -229,8 +229,6 @@ class Schedules:
 
     def _record(self, action: str, name: str) -> None:
         """Record an operator's change. An application that manages its users' schedules would flood the audit."""
-        from dibs.operations.actions import audit  # noqa: PLC0415 -- an executor does not need it
-
         if audit.is_operator():
             audit.record(self._broker, action, [name])
 
@@ -242,8 +240,6 @@ class Schedules:
         return [records[each] for each in sorted(records)]
 
     def _describe(self, records: Sequence[Record]) -> list[ScheduleInfo]:
-        from dibs.operations.schedule_report import describe  # noqa: PLC0415 -- an executor does not need it
-
         catalog = self._catalog(filter(None, map(self._app.tasks.get, {each.task for each in records})))
         records = [replace(each, definition=follow(each.definition, catalog)) for each in records]
         return describe(self._broker, records, self._app.tasks)

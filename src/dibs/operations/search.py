@@ -1,7 +1,5 @@
 """Checks the filters of `app.jobs` and `app.control`, turns them into selections, and fills a page of jobs."""
 
-from __future__ import annotations
-
 import datetime as dt
 import math
 import time
@@ -14,15 +12,15 @@ import msgspec
 from dibs.client.state import App, state_of, view_of
 from dibs.errors import BadArguments, BadOption
 from dibs.ledger.job_info import STATUSES, JobInfo, JobSelection, Page, Status, read_cursor
-from dibs.ledger.ledger import Ledger
 from dibs.model.amounts import check_integer
-from dibs.model.error_groups import ID_LENGTH
 from dibs.model.message import now_ms
 from dibs.model.selection import Prefix, Selection, TagFilter
 from dibs.model.serialization.numpy_scalars import from_numpy
 from dibs.model.sizes import check_batch
 from dibs.model.tags import check_tag_name, tag_text
-from dibs.schedules.records import to_ms
+lazy from dibs.ledger.ledger import Ledger
+lazy from dibs.model.error_groups import ID_LENGTH
+lazy from dibs.schedules.records import to_ms
 
 #: An aware datetime, or an age as seconds or a timedelta.
 Moment = dt.datetime | dt.timedelta | float

@@ -4,8 +4,6 @@ It evaluates annotations, so only a worker imports it. `brokers/postgres/functio
 """
 # ruff: noqa: SLF001 -- a name without an underscore on a task or its options would be public
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import Enum
 

@@ -1,7 +1,5 @@
 """Shows the items of a stream to an operator, who lacks their type. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Explains why a search by tag finds nothing: a slip in a name, or a value that is stored in another form."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

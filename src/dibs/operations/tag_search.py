@@ -4,8 +4,6 @@ The command line gets terms as separate words; `dibs top` and the dashboard get 
 `app.jobs` and `app.control`. Only here is a final `*` a prefix, and a final `\\*` a literal asterisk.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """A value that is read again on demand, but less often the longer reading it takes."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Hashable

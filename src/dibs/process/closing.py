@@ -4,8 +4,6 @@ This is for resources that their own thread keeps alive. They are referenced wea
 itself, and their `close` must be safe to call twice. A forked child leaves its parent's resources alone.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import functools

@@ -6,8 +6,6 @@
 A deadline only ends waits for a broker that does not answer. So `timeout=0` can still connect and read.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -7,8 +7,6 @@
 The paths of every job save its five calls: they clean up in `finally`, and again in an outer `except BaseException`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

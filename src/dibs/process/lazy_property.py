@@ -1,7 +1,5 @@
 """A property that is computed at first use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

@@ -6,8 +6,6 @@ The blocking code runs in a thread, and the lending coroutine awaits each of its
 cancelled, no further call is made.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import functools
@@ -16,6 +14,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError, Future
 from typing import Any
+lazy import asyncio
 
 from dibs.process.threads import resolve
 
@@ -55,8 +54,6 @@ class Lent:
 
 async def lend[T](value: object, function: Callable[[Lent], T]) -> T:
     """Call a blocking function with the lent value, and with the caller's context variables."""
-    import asyncio  # noqa: PLC0415 -- slow to import, and a running loop has it already
-
     loop = asyncio.get_running_loop()
     calls: asyncio.Queue[_Call | None] = asyncio.Queue()
 

@@ -3,8 +3,6 @@
 The event loop's own pool is small, and a silent broker must not block the name lookups and file access that use it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import functools
@@ -12,17 +10,13 @@ import sys
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+lazy import asyncio
+lazy from concurrent.futures import Future
 
 from dibs.model.names import CALL_THREAD
 from dibs.process.deadlines import within
 from dibs.system.blocking import has_green_threads
 from dibs.system.forks import PerProcess
-
-if TYPE_CHECKING:
-    import asyncio
-    from concurrent.futures import Future
-
 
 #: The most threads. Further calls wait for a free one.
 _MOST = 64
@@ -47,8 +41,6 @@ def wrap_future[T](future: Future[T]) -> asyncio.Future[T]:
 
     Python does not wake the loop for a future that another greenlet of its own thread completes.
     """
-    import asyncio  # noqa: PLC0415 -- a third of the time of `import dibs`, and a running loop has it already
-
     wrapped = asyncio.wrap_future(future)
     if has_green_threads():
         future.add_done_callback(lambda _: _wake(wrapped.get_loop()))
@@ -79,8 +71,6 @@ class Pool:
 
     async def run[T](self, function: Callable[[], T]) -> T:
         """Call `function` on one of the threads, or on the caller's if Python cannot start any."""
-        from concurrent.futures import Future  # noqa: PLC0415 -- keeps `import dibs` light
-
         future: Future[T] = Future()
         if sys.is_finalizing() or not self._submit(functools.partial(resolve, future, function)):
             return function()

@@ -4,8 +4,6 @@ It forks without holding the GIL, and runs no fork hook. If a thread has the GIL
 for it for ever.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Any

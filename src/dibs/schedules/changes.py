@@ -4,8 +4,6 @@ SQLite applies a change in a write transaction. On RabbitMQ, every reader of a l
 same order, so applying must not depend on a clock or on time zone data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any, Protocol
 

@@ -4,8 +4,6 @@ A wall time is a naive datetime as a local clock shows it. Moments are compared 
 datetimes of the same zone by their wall time.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from bisect import bisect_left, bisect_right
 from calendar import monthrange

@@ -3,8 +3,6 @@
 Each error names the mistake and shows the right form, because the text was often pasted from another scheduler.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import difflib
 import re

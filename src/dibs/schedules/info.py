@@ -1,7 +1,5 @@
 """A schedule and its last ticks, as `app.schedules` reports them."""
 
-from __future__ import annotations
-
 import datetime as dt
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Checks a schedule against the running workers: its task's current options, and whether its jobs can run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dibs.schedules import stalls

@@ -1,7 +1,5 @@
 """Decides which due ticks of a schedule get a job: catch-up and overlap. It reads no clock and stores nothing."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from msgspec.structs import replace

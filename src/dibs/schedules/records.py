@@ -3,8 +3,6 @@
 These classes are stored as JSON, so a new field needs a default.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The workers that run schedules, and how the stored schedules follow their declarations."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Collection, Iterable, Iterator, Sequence
 

@@ -4,8 +4,6 @@ Rules are immutable values and never read the clock. The cron parser and `zonein
 which keeps `import dibs` light.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import sys
 from abc import ABC, abstractmethod
@@ -15,6 +13,7 @@ from typing import Literal, get_args
 from dibs.errors import BadOption
 from dibs.model.amounts import FINITE, check_number
 from dibs.model.values import Value, shown_fields
+lazy from dibs.schedules import cron_syntax
 
 CatchUp = Literal["last", "none", "all"]
 
@@ -118,8 +117,6 @@ class Cron(Rule):
     def __init__(
         self, expression: str, *, zone: str = _DEFAULT_ZONE, catch_up: CatchUp = "last", overlap: bool = False
     ) -> None:
-        from dibs.schedules import cron_syntax  # noqa: PLC0415
-
         super().__init__(catch_up, overlap)
         self._pattern = cron_syntax.parse(expression)
         self._zone = cron_syntax.load_zone(zone)

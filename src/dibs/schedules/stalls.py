@@ -1,7 +1,5 @@
 """Why a schedule stands still, in words. Each text begins with its kind, and stays the same while the cause lasts."""
 
-from __future__ import annotations
-
 import itertools
 
 from msgspec.structs import replace

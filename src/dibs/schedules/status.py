@@ -1,7 +1,5 @@
 """Whether a schedule works, for the command line, the dashboard and the metrics. Times are ms since 1970."""
 
-from __future__ import annotations
-
 import datetime as dt
 from typing import get_args
 

@@ -4,8 +4,6 @@ The supervisor runs no user code, so an executor sends it a catalog. Keys and ta
 that code: outdated ones are removed here, and the executor that receives the job adds the present ones.
 """
 
-from __future__ import annotations
-
 import functools
 import zlib
 from typing import Any

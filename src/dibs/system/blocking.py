@@ -3,8 +3,6 @@
 Under gevent and eventlet, threads are greenlets, and a wait inside C stops all of them.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

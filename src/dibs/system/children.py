@@ -4,8 +4,6 @@ A child can inherit one socket, which it claims with `parent.claim_socket`, and 
 numbers.
 """
 
-from __future__ import annotations
-
 import sys
 
 if sys.platform == "win32":

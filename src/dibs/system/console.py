@@ -1,10 +1,11 @@
 """What the standard streams can do on this system."""
 
-from __future__ import annotations
-
 import errno
 import sys
 from typing import TextIO
+
+if sys.platform == "win32":
+    from dibs.system.windows.console import enable_escapes
 
 #: Whether `dibs.system.terminal` works on this system.
 CAN_READ_KEYS = sys.platform != "win32"
@@ -13,8 +14,6 @@ CAN_READ_KEYS = sys.platform != "win32"
 def accepts_escapes(stream: TextIO) -> bool:
     """Tell whether a stream is a terminal that interprets escape sequences. On Windows, this switches them on."""
     if sys.platform == "win32":
-        from dibs.system.windows.console import enable_escapes  # noqa: PLC0415
-
         return stream.isatty() and enable_escapes(stream.fileno())
     else:  # noqa: RET505 -- type checkers skip only a branch
         return stream.isatty()

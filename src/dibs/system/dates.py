@@ -1,7 +1,5 @@
 """The range of times that this system can convert to a date."""
 
-from __future__ import annotations
-
 import sys
 
 #: The last time that has a date in every time zone, in ms since 1970: in the year 2999 on Windows, else in 9999.

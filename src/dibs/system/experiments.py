@@ -1,7 +1,5 @@
 """Runs an experiment in a fork that is killed afterwards, with all that it has started. Linux only."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -4,8 +4,6 @@ Any process can `poke` a FIFO by its path. Its owner has a `Fifo` from `claim_fi
 watches other FIFOs. Only Linux `REPORTS_DEATHS`; elsewhere the user of a watch must poll for them.
 """
 
-from __future__ import annotations
-
 import sys
 
 if sys.platform == "win32":

@@ -4,12 +4,11 @@
 descriptor's position. `give_away` and `give_away_directory` keep root from owning what it creates.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path
 from typing import NamedTuple
+lazy import shutil
 
 if sys.platform == "win32":
     from dibs.system.windows.files import give_away, give_away_directory, open_for_sync, read_at, sync, write_at
@@ -76,8 +75,6 @@ def allocate(descriptor: int, size: int) -> None:
 def disk_space(path: Path) -> DiskSpace:
     """Measure the file system that holds `path`."""
     if sys.platform == "win32":
-        import shutil  # noqa: PLC0415 -- slow to import
-
         usage = shutil.disk_usage(path)
         return DiskSpace(usage.total, usage.free, is_read_only=False, is_out_of_inodes=False)
     else:  # noqa: RET505

@@ -7,8 +7,6 @@ A mutex that a thread holds in a C library during a fork, as in SQLite, stays lo
 does the lock of a module that is being imported, so a fork also waits for dibs' own late imports.
 """
 
-from __future__ import annotations
-
 import logging  # noqa: F401 -- so its handler runs later. It takes a lock that the awaited threads need.
 import threading
 import time
@@ -24,7 +22,7 @@ from dibs.system.thread_stacks import calls, innermost_frames
 #: The most seconds that a fork waits.
 _TIMEOUT = 10.0
 _POLL = 0.001
-#: The functions of importlib that an import statement calls.
+#: The functions of importlib that an import calls.
 _IMPORTS = {"_find_and_load", "_handle_fromlist"}
 
 #: Held during a fork, so that no thread enters.
@@ -63,9 +61,15 @@ def _must_wait() -> bool:
 
 def _is_importing(top: FrameType) -> bool:
     return any(
-        frame.f_code.co_name in _IMPORTS and caller.f_globals.get("__name__", "").partition(".")[0] == "dibs"
+        frame.f_code.co_name in _IMPORTS
+        # The program's own frame is the caller for a lazy name such as `dibs.Control`.
+        and (_is_ours(caller.f_globals.get("__name__")) or _is_ours(frame.f_locals.get("name")))
         for caller, frame in pairwise(calls(top))
     )
+
+
+def _is_ours(module: object) -> bool:
+    return isinstance(module, str) and module.partition(".")[0] == "dibs"
 
 
 at_fork(before=_wait_for_others, after_in_parent=lambda: release_if_held(_entry.get()))

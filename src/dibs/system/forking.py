@@ -3,14 +3,11 @@
 The parent then signals and reaps them as if it had started them, even after the child has died.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from dibs.system.children import ProcessGroup
+lazy from dibs.system.children import ProcessGroup
+lazy from dibs.system.posix.children import AdoptedGroup
 
 CAN_ADOPT = sys.platform == "linux"
 #: The form in which a forked process sends its pid to its new parent.
@@ -40,8 +37,6 @@ if sys.platform == "linux":
 
     def adopt(pid: int) -> ProcessGroup:
         """Return the group of a process in which `fork_sibling` has returned."""
-        from dibs.system.posix.children import AdoptedGroup  # noqa: PLC0415 -- only the parent needs `subprocess`
-
         return AdoptedGroup(pid)
 
     def fork_sibling(name: str) -> bool:

@@ -6,8 +6,6 @@
 A fork from C, as uWSGI makes it, runs no handler of `at_fork`. Correctness must therefore rest on `PerProcess`.
 """
 
-from __future__ import annotations
-
 import functools
 import mmap
 import os

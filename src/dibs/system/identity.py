@@ -1,16 +1,14 @@
 """The identities of this machine, of its current boot, and of this process's user and parent."""
 
-from __future__ import annotations
-
 import os
 import sys
+lazy import ctypes
+lazy import socket
 
 
 def host_name() -> str:
     """Return the same as `socket.gethostname`, without the cost of importing `socket`."""
     if sys.platform == "win32":
-        import socket  # noqa: PLC0415
-
         return socket.gethostname()
     else:  # noqa: RET505
         return os.uname().nodename
@@ -19,8 +17,6 @@ def host_name() -> str:
 def boot_id() -> str:
     """Return a text that changes when the machine restarts, or "" if it is unknown."""
     if sys.platform == "darwin":
-        import ctypes  # noqa: PLC0415 -- slow to import
-
         text, size = ctypes.create_string_buffer(64), ctypes.c_size_t(64)
         read = getattr(ctypes.CDLL(None), "sysctlbyname", None)
         if read is not None:

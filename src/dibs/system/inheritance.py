@@ -3,8 +3,6 @@
 They are judged by what the kernel knows, so it does not matter which library has opened them, or in which language.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import stat
@@ -14,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
+lazy import fcntl
 
 _TABLE = Path("/proc/self/fd")
 _DETAILS = Path("/proc/self/fdinfo")
@@ -104,8 +103,6 @@ def _flags(descriptor: int) -> int:
     if sys.platform == "win32":
         raise NotImplementedError
     else:  # noqa: RET506 -- type checkers skip only a branch
-        import fcntl  # noqa: PLC0415
-
         return fcntl.fcntl(descriptor, fcntl.F_GETFL)
 
 

@@ -5,8 +5,6 @@ fork of the child unsafe. So the callback runs only when the main thread runs Py
 while C code holds the interpreter lock. Windows has no dump: check `CAN_DUMP` first.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Finds a function of a C library that this process has loaded, for which its Python package has no wrapper."""
 
-from __future__ import annotations
-
 import ctypes
 from collections.abc import Iterable
 from contextlib import suppress

@@ -6,8 +6,6 @@ taken. It lasts until the last copy of the descriptor is closed, in any process 
 `hold_read_lock` and `lock_holders` concern locks on byte ranges, which SQLite uses. Those belong to a process.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Watches a socket from any event loop. The default loop of Windows has no `add_reader`."""
 
-from __future__ import annotations
-
 import asyncio
 from _thread import allocate_lock, start_new_thread
 from collections.abc import Callable, Iterator

@@ -1,12 +1,15 @@
 """Where a directory is stored: its file system, and the cloud service that synchronises it."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys
 from collections.abc import Iterable
 from pathlib import Path
+
+lazy import psutil
+
+if sys.platform == "win32":
+    from dibs.system.windows.mounts import find_remote_filesystem
 
 #: Source: proc(5). Field 5 is the mount point, with octal escapes. The type follows a lone dash.
 _MOUNTS = Path("/proc/self/mountinfo")
@@ -22,12 +25,8 @@ def is_mount_point(path: Path) -> bool:
 def find_filesystem(directory: Path) -> str:
     """Return the type of the file system that holds `directory`, or "" if it is unknown."""
     if sys.platform == "win32":
-        from dibs.system.windows.mounts import find_remote_filesystem  # noqa: PLC0415
-
         return find_remote_filesystem(directory)
     elif sys.platform == "darwin":  # noqa: RET505
-        import psutil  # noqa: PLC0415 -- slow to import
-
         return _type_at(directory, ((each.mountpoint, each.fstype) for each in psutil.disk_partitions(all=True)))
     else:
         return filesystem_of(directory, _read_mounts())

@@ -1,12 +1,11 @@
 """A child's side of the link to its parent. `children.py` is the other side."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal
 import socket
 import sys
+lazy import subprocess
 
 from dibs.system.processes import GUARDIAN
 
@@ -26,8 +25,6 @@ def die_with_parent() -> None:
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     elif sys.platform != "win32" and os.getpgrp() == os.getpid():  # another's group must never be killed
-        import subprocess  # noqa: PLC0415 -- an executor on Linux does not need it
-
         with open(os.devnull, "r+b") as nothing:  # noqa: PTH123
             command = ["/bin/sh", "-c", _GUARD, GUARDIAN]
             subprocess.run(command, stdout=nothing, stderr=nothing, cwd="/", env={}, check=True)

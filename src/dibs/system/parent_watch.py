@@ -3,8 +3,6 @@
 `run_tethered` is the parent's side, and `follow_parent` is the worker's.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

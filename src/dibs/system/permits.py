@@ -3,8 +3,6 @@
 On Windows this is a pipe too, although `select` refuses it: a shared socket may block one of two readers.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

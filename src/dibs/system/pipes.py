@@ -3,8 +3,6 @@
 The locks are on bytes of the pipe itself. They belong to a process, and the kernel releases them when it dies.
 """
 
-from __future__ import annotations
-
 import select
 import signal
 import sys

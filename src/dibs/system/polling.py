@@ -3,8 +3,6 @@
 `poll_for` and `wait_for` wait, and a `Waker` wakes. On Windows they take only sockets.
 """
 
-from __future__ import annotations
-
 import sys
 
 from dibs.system.selecting import HasDescriptor

@@ -3,14 +3,14 @@
 On Linux they come from proc(5). Elsewhere they come from psutil, which is imported at the first question.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
+
+lazy import psutil
 
 #: The last argument of the shell that guards a process group without help from the kernel. See `parent.py`.
 GUARDIAN = "dibs-guardian"
@@ -131,7 +131,7 @@ else:
 
         On Windows, these are the descendants whose ancestors up to the leader are alive.
         """
-        psutil, found = _psutil(), {}
+        found = {}
         for pid in _list_group(leader):
             with suppress(psutil.Error, OSError):  # it has ended meanwhile
                 process = psutil.Process(pid)
@@ -143,7 +143,7 @@ else:
         return found
 
     def _list_group(leader: int) -> list[int]:
-        psutil, members = _psutil(), []
+        members = []
         if sys.platform == "win32":
             with suppress(psutil.Error, OSError):
                 members = [child.pid for child in psutil.Process(leader).children(recursive=True)]
@@ -156,7 +156,7 @@ else:
 
     def is_listed(pid: int) -> bool:
         """Tell whether a pid is in use, even by a zombie."""
-        return bool(_psutil().pid_exists(pid))
+        return bool(psutil.pid_exists(pid))
 
     def is_running(pid: int) -> bool:
         """Tell whether a process of this user exists, and is not known to be a zombie."""
@@ -167,7 +167,6 @@ else:
         return _status(pid) in ("stopped", "tracing-stop")
 
     def _status(pid: int) -> str | None:
-        psutil = _psutil()
         try:
             return str(psutil.Process(pid).status())
         except psutil.Error, OSError:
@@ -179,7 +178,6 @@ else:
 
     def resident_bytes(pid: int) -> int:
         """Return the resident set size of a process, or 0 if it is unknown."""
-        psutil = _psutil()
         try:
             return int(psutil.Process(pid).memory_info().rss)
         except psutil.Error, OSError:
@@ -189,7 +187,7 @@ else:
         """Measures this process."""
 
         def __init__(self) -> None:
-            self._process = _psutil().Process()
+            self._process = psutil.Process()
 
         def read(self) -> int:
             """Return the resident set size in bytes."""
@@ -198,14 +196,9 @@ else:
     def open_paths() -> list[str]:
         """Return the path of each file that this process has open. Empty if they are unknown."""
         # On Windows, psutil's search for them can hang on a pipe.
-        return [] if sys.platform == "win32" else [file.path for file in _psutil().Process().open_files()]
+        return [] if sys.platform == "win32" else [file.path for file in psutil.Process().open_files()]
 
     def maps_removed_file(path: str) -> bool:
         """Tell whether this process is known to map a file that was removed from this path."""
         del path
         return False
-
-    def _psutil() -> Any:
-        import psutil  # noqa: PLC0415 -- most programs ask nothing
-
-        return psutil

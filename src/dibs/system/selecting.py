@@ -3,8 +3,6 @@
 `select` serves where there is no `poll`: on Windows, and under eventlet. Both take any number.
 """
 
-from __future__ import annotations
-
 import select
 from collections.abc import Sequence
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Memory that a process shares with another by passing a descriptor. Only Linux has it."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -3,8 +3,6 @@
 On Windows, the shell is the nearest one among this process's ancestors, or else cmd.exe. Elsewhere it is POSIX.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import re
@@ -13,6 +11,8 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import PureWindowsPath
+
+lazy import psutil
 
 
 class PosixShell:
@@ -91,8 +91,6 @@ _BY_PROGRAM = {"cmd": CommandPrompt, "powershell": WindowsPowerShell, "pwsh": Po
 def user_shell() -> PosixShell:
     """Return the shell into which the user will paste a command."""
     if sys.platform == "win32":
-        import psutil  # noqa: PLC0415
-
         with suppress(psutil.Error, OSError):
             for ancestor in psutil.Process().parents():
                 program = "".join(ancestor.cmdline()[:1])  # `name` fails under Wine

@@ -3,8 +3,6 @@
 `GROW` and `SHRINK` are None on a system without them.
 """
 
-from __future__ import annotations
-
 import sys
 
 if sys.platform == "win32":

@@ -1,10 +1,8 @@
 """Sockets that behave alike on every system."""
 
-from __future__ import annotations
-
-import socket
 import sys
 from collections.abc import Callable
+lazy import socket
 
 #: The value for `allow_reuse_address`. On Windows, the option would let two servers listen on one port, and a
 #: restarted server does not need it.

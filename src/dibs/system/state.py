@@ -3,8 +3,6 @@
 An executor replaces those functions with wrappers, so they are looked up at each call.
 """
 
-from __future__ import annotations
-
 import sys
 
 if sys.platform == "win32":

@@ -4,8 +4,6 @@ A slow program, a full buffer and a slow link all acknowledge packets. `TCP_USER
 peer only stops reading.
 """
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

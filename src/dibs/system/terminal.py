@@ -1,7 +1,5 @@
 """Reading single keys from a terminal, and the signals that a terminal sends."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

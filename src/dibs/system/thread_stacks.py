@@ -1,7 +1,5 @@
 """Reads the stacks of other threads, which may return or end at any moment."""
 
-from __future__ import annotations
-
 import sys
 from types import FrameType
 

@@ -1,7 +1,5 @@
 """Joins the transaction of an aiosqlite connection for a sandbox, which only observes it and writes no job to it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dibs.brokers.sqlite.caller_transaction import join_sqlalchemy, needs_begin

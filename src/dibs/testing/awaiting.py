@@ -3,8 +3,6 @@
 It skips the backlog, in which each job that waits would deepen the stack.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """An app's broker inside a sandbox. It reports new jobs and waits for results to the sandbox's worker."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import json

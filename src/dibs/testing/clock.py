@@ -1,7 +1,5 @@
 """The clock that dibs reads inside a sandbox. `time` and `datetime` are not patched."""
 
-from __future__ import annotations
-
 import datetime as dt
 import time
 

@@ -1,7 +1,5 @@
 """A job as a test sees it, with its arguments decoded and named."""
 
-from __future__ import annotations
-
 import datetime as dt
 import inspect
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Remembers every job of an app in a sandbox, including those that the broker has deleted or keeps private."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

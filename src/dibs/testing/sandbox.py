@@ -1,7 +1,5 @@
 """The object through which a test inspects jobs, runs them and moves time."""
 
-from __future__ import annotations
-
 import datetime as dt
 import logging
 from collections.abc import Callable, Iterator

@@ -1,11 +1,11 @@
 """Notices when an application's SQLAlchemy session or outermost savepoint commits inside a test's transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
+
+lazy from sqlalchemy import event
 
 from dibs.process.lending import Lent
 
@@ -89,6 +89,4 @@ def _innermost(session: Any) -> Any:
 
 
 def _events() -> Any:
-    from sqlalchemy import event  # noqa: PLC0415 -- not a dependency, but the caller has imported it
-
     return event

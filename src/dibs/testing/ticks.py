@@ -1,7 +1,5 @@
 """Runs the schedules of a sandbox's apps."""
 
-from __future__ import annotations
-
 import gc
 import math
 from contextlib import ExitStack, closing

@@ -5,15 +5,13 @@ A test's own transaction never commits. In Django's `TestCase`, or with `in_test
 application's block counts.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dibs.brokers.postgres.caller.kind import is_postgres
 from dibs.brokers.sqlite import caller_transaction
@@ -22,9 +20,7 @@ from dibs.process.lending import Lent
 from dibs.testing.async_sqlite import join_aiosqlite
 from dibs.testing.sqlalchemy_blocks import SqlAlchemyBlocks
 from dibs.text import notices
-
-if TYPE_CHECKING:
-    from dibs.brokers.postgres.caller.commit_listener import CommitListener
+lazy from dibs.brokers.postgres.caller.commit_listener import CommitListener
 
 Action = Callable[[], object]
 
@@ -120,8 +116,6 @@ class WatchedConnections:
                 connection.set_trace_callback(None)
 
     def _listen(self) -> CommitListener:
-        from dibs.brokers.postgres.caller.commit_listener import CommitListener  # noqa: PLC0415 -- needs the extra
-
         with self._lock:
             self._listener = self._listener or CommitListener(self._committed.append)
             return self._listener

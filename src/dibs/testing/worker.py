@@ -4,8 +4,6 @@ Threads take turns, so that `on_start` and `on_stop` hooks do not overlap. A dra
 the same app shares the hooks of that drain.
 """
 
-from __future__ import annotations
-
 import copy
 import threading
 import time

@@ -6,15 +6,17 @@ The result is one line without control characters. It must end the line that sho
 commands are those of `manage.py dibs`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping
 from typing import Any
+lazy import importlib.util
+lazy import shutil
+lazy from urllib.parse import unquote
 
 from dibs.model import codec
 from dibs.model.url import mask
+lazy from dibs.system.shell import user_shell
 
 _DJANGO_APP = "dibs.django.worker:"
 #: From `manage.py dibs`, as JSON: its `program`, the `options` that select the project, and the URL's `setting`.
@@ -73,8 +75,6 @@ def _django(app: object) -> Mapping[str, Any] | None:
     if app:
         if not str(app).startswith(_DJANGO_APP):
             return None
-        from urllib.parse import unquote  # noqa: PLC0415 -- keeps `import dibs` light
-
         alias = unquote(str(app).removeprefix(_DJANGO_APP).partition("@")[0])
     if (given := os.environ.get(MANAGE_VARIABLE)) and (not app or app == os.environ.get("DIBS_APP")):
         return dict(codec.decode(given.encode()))
@@ -88,8 +88,6 @@ def _django(app: object) -> Mapping[str, Any] | None:
 
 def shell(*words: str) -> str:
     """Return a command line of any program, for the user's shell."""
-    from dibs.system.shell import user_shell  # noqa: PLC0415 -- keeps `import dibs` light
-
     return user_shell().join(words)
 
 
@@ -99,11 +97,8 @@ def install_command(extra: str) -> str:
     dibs is not on PyPI, so asking pip for dibs with an extra could fetch another project. The command names the
     extra's packages instead.
     """
-    from importlib.util import find_spec  # noqa: PLC0415 -- keeps `import dibs` light
-    from shutil import which  # noqa: PLC0415
-
-    if find_spec("pip"):
+    if importlib.util.find_spec("pip"):
         return shell(sys.executable, "-m", "pip", "install", *REQUIREMENTS[extra])
-    if which("uv"):  # its environments have no pip
+    if shutil.which("uv"):  # its environments have no pip
         return shell("uv", "pip", "install", "--python", sys.executable, *REQUIREMENTS[extra])
     return shell("pip", "--python", sys.executable, "install", *REQUIREMENTS[extra])

@@ -1,6 +1,7 @@
 """Text and numbers from outside dibs: cleaned on the way in, made safe to show on the way out."""
 
-from __future__ import annotations
+lazy import json
+lazy from unicodedata import category
 
 
 def trimmed(text: str) -> str:
@@ -10,8 +11,6 @@ def trimmed(text: str) -> str:
     """
     if text.isascii():
         return text.strip()
-    from unicodedata import category  # noqa: PLC0415 -- rarely needed, and `import dibs` stays light
-
     return text.strip("".join(sign for sign in set(text) if sign.isspace() or category(sign) == "Cf"))
 
 
@@ -28,8 +27,6 @@ def ascii_json(text: str) -> str:
     """Escape all but ASCII in a JSON text. It then has the same value in any code page, and no terminal codes."""
     if text.isascii() and "\x7f" not in text:
         return text
-    import json  # noqa: PLC0415 -- rarely needed, and `import dibs` stays light
-
     return text.translate({ord(sign): json.dumps(sign)[1:-1] for sign in set(text) if sign > "~"})
 
 

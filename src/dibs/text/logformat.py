@@ -4,8 +4,6 @@ Only an entry's first line starts at the margin, and control characters are show
 entry or steer a terminal. A record may carry `traceback` and `command`, which follow that line.
 """
 
-from __future__ import annotations
-
 import logging
 
 from dibs.text.escaping import visible

@@ -3,8 +3,6 @@
 The wheel has the Markdown of `docs/` in the folder where coding agents look for a package's `SKILL.md`.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The errors keep their usual types (`AttributeError`, `TypeError`, `BadArguments`). Only the hint is added.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NoReturn

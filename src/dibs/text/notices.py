@@ -1,12 +1,11 @@
 """How a producer warns: `warn` for code that should change, `log` for what it finds at run time."""
 
-from __future__ import annotations
-
 import sys
 import warnings
 from collections.abc import Callable
 from contextvars import ContextVar
 from types import FrameType
+lazy import logging
 
 from dibs.text.escaping import visible
 
@@ -44,6 +43,4 @@ def _find_caller() -> tuple[FrameType, int]:
 
 def log(text: str) -> None:
     """Log a warning. It goes to standard error if the program has not configured logging."""
-    import logging  # noqa: PLC0415 -- keeps `import dibs` light
-
     logging.getLogger("dibs.producer").warning("%s", visible(text))

@@ -1,7 +1,5 @@
 """Formats the rate of a limit for the command line, the dashboard and `dibs doctor`."""
 
-from __future__ import annotations
-
 from dibs.text.escaping import amount
 
 _DAY_MS = 86_400_000

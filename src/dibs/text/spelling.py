@@ -1,8 +1,7 @@
 """Match a typed name with the names that exist: short task names, and suggestions for typos."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
+lazy from difflib import get_close_matches
 
 from dibs.text.commands import command
 
@@ -22,8 +21,6 @@ def full_task_name(name: str, known: Collection[str]) -> str:
 
 def nearest(name: str, known: Collection[str]) -> list[str]:
     """Return the known names that are closest to `name`, in full or in their short forms; none if all are far."""
-    from difflib import get_close_matches  # noqa: PLC0415 -- needed after a typo only
-
     spellings: dict[str, list[str]] = {}
     for full in sorted(known):
         words = full.casefold().split(".")

@@ -3,8 +3,6 @@
 This module never imports Django. What it finds only improves a message, and decides nothing.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -3,8 +3,6 @@
 Started as `python -m dibs.worker.embedded SOCKET`. `dibs.embedded.protocol` describes the messages.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import re

@@ -4,8 +4,6 @@ A frame is a four-byte big-endian length, followed by a msgpack value. Jobs trav
 there, and `Reports` on the way back.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 

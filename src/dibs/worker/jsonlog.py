@@ -4,8 +4,6 @@ A log message of dibs is a fixed sentence followed by fields: `job set aside job
 from the format string, not from the formatted message, so a value cannot be mistaken for another field.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import logging
 import re

@@ -5,11 +5,8 @@ Started as `python -m dibs.worker.main SOCKET PERMITS [template]`, where the fir
 template stops after the import, and each executor that it forks continues from there.
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
-from typing import TYPE_CHECKING
 
 from dibs.errors import DibsError
 from dibs.outcome import clip_error
@@ -25,9 +22,9 @@ from dibs.worker.executor.runs.leftovers import Leftovers
 from dibs.worker.executor.runs.streams import escape_unprintable, flush_each_line
 from dibs.worker.executor.stop_signals import outlast_stop_signals
 from dibs.worker.frames import Setup, StartFailed
-
-if TYPE_CHECKING:
-    from dibs.worker.executor.preload.template import TemplateProcess
+lazy from dibs.worker.executor.pools.asyncio_pool import serve_on_loop
+lazy from dibs.worker.executor.preload.template import TemplateProcess
+lazy from dibs.worker.shared_pipe import keep_lines_whole
 
 
 def main(descriptor: int, permits: int, *, is_template: bool) -> None:
@@ -41,13 +38,9 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
     setup = link.set_up()
     template = None
     if is_template:
-        from dibs.worker.executor.preload.template import TemplateProcess  # noqa: PLC0415
-
         template = TemplateProcess(link, setup)
     executor = _load(link, setup, template)
     if executor.find_async() is not None:
-        from dibs.worker.executor.pools.asyncio_pool import serve_on_loop  # noqa: PLC0415 -- asyncio costs 10 MB, even if nothing is async
-
         serve_on_loop(executor)
     else:
         serve(executor)
@@ -58,8 +51,6 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
 def _load(link: SupervisorLink, setup: Setup, template: TemplateProcess | None) -> Executor:
     try:
         if setup.logs_json:
-            from dibs.worker.shared_pipe import keep_lines_whole  # noqa: PLC0415
-
             keep_lines_whole()  # before the app's log handlers take the streams
         isolation = Isolation(setup.slots, link.warn)
         leftovers = Leftovers(link)

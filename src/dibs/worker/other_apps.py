@@ -3,8 +3,6 @@
 The second app may have its own worker, or only enqueue for another code base. So it is reported, and never refused.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress

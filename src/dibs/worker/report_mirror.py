@@ -8,8 +8,6 @@ The first word has a checksum, and the number and the length of the reports. So 
 word is `Reports.first`, and the reports follow.
 """
 
-from __future__ import annotations
-
 import mmap
 from binascii import crc32
 from typing import cast

@@ -4,8 +4,6 @@ The kernel interleaves writes of over 4 KiB when the reader lags. So writers tak
 pipe itself, which the kernel releases when its holder dies. Programs that tasks start do not take part.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import os

@@ -1,7 +1,5 @@
 """What is delivered is cut out of a connection's bytes, in batches, however the bytes are cut."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import cast

@@ -1,7 +1,5 @@
 """Receiving from RabbitMQ: fairness, strangers' messages, and what happens when channel, queue or server go away."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 import struct

@@ -1,7 +1,5 @@
 """The dead letters of RabbitMQ: many of them, strangers' ones, several that look, and walkers that are killed."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Enqueueing on RabbitMQ: routing, confirms, refusals and limits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

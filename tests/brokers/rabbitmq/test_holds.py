@@ -1,7 +1,5 @@
 """If a channel, a connection or RabbitMQ itself fails, a worker regains its jobs and settles each once."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 from collections.abc import Callable, Iterator

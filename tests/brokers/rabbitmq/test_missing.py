@@ -1,7 +1,5 @@
 """Consuming from several queues of which one is missing, or not ours to read: the others are worked on meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import partial

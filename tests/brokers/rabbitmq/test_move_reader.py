@@ -1,7 +1,5 @@
 """Taking what is in a queue for a move: in which order it is kept."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast

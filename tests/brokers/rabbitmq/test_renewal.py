@@ -1,7 +1,5 @@
 """Holding a job for longer than RabbitMQ's consumer_timeout, by renewing the hold in time."""
 
-from __future__ import annotations
-
 import logging
 import socket
 import time

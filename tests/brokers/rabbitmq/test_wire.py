@@ -1,7 +1,5 @@
 """Messages on the wire: what dibs writes, and what strangers write. Needs no server."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

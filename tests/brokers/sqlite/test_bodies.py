@@ -1,7 +1,5 @@
 """Large bodies, which stand apart from their jobs' rows: they go when nobody needs them any more."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing

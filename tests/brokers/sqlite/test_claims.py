@@ -1,7 +1,5 @@
 """Claims: what they cost, their order, and fairness among queues (P5)."""
 
-from __future__ import annotations
-
 import itertools
 import select
 import time

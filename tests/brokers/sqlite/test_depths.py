@@ -1,7 +1,5 @@
 """How many jobs wait is counted at the side, bit by bit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

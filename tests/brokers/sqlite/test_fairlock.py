@@ -1,7 +1,5 @@
 """The line in front of the write lock: fair, bounded, and never in the way of correctness."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Whether the files are still those that were opened: never missed, and cheap to ask."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

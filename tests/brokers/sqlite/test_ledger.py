@@ -1,7 +1,5 @@
 """The ledger in the file: forgetting at a bounded cost, waiting without polling, steering."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """When a worker dies its jobs go to others at once; when nobody can tell, they stay (P3, P4)."""
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -1,7 +1,5 @@
 """What a worker that died leaves in the record: a run that was lost, with the job's next one behind it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

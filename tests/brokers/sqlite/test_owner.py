@@ -1,7 +1,5 @@
 """Files beside the database that another user has made."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

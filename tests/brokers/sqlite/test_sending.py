@@ -1,7 +1,5 @@
 """Sending: shared commits, forks, deaths between commits, and the caller's own transaction (P1)."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

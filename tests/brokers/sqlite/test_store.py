@@ -1,7 +1,5 @@
 """The file: what it may be, what is wrong with it, and going on when that is mended."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

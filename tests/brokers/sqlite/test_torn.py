@@ -1,7 +1,5 @@
 """A -wal or -shm that is removed while the database is open: SQLite would destroy it; nothing is lost."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

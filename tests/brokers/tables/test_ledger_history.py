@@ -1,7 +1,5 @@
 """The statistics' statements are served by indexes, whatever else the file holds; old minutes are forgotten."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The ledger's tables, asked without a broker: pages, budgets, and rows that another program wrote."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """`Ledger.arrivals`, from which the forecast knows how fast jobs are enqueued."""
 
-from __future__ import annotations
-
 import time
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Cancelling a job wherever it is: the first outcome that is recorded counts, for all."""
 
-from __future__ import annotations
-
 import pytest
 
 from dibs.brokers.contract import Broker

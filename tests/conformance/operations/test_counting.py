@@ -1,7 +1,5 @@
 """What a queue holds, and purging it."""
 
-from __future__ import annotations
-
 import pytest
 
 from dibs.brokers.contract import Broker, Queue, QueueInfo

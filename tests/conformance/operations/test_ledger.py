@@ -1,7 +1,5 @@
 """What the ledger tells of a job through its life."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

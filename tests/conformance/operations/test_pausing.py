@@ -1,7 +1,5 @@
 """Pausing a queue: nothing of it is started, by nobody, until it is resumed."""
 
-from __future__ import annotations
-
 from dibs.brokers.contract import Broker, Consumer
 from dibs.outcome import Done
 from tests.conformance.asking import status

@@ -1,7 +1,5 @@
 """Results by way of the Python API, on every broker that several processes can reach."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What the ledger sums up of late: by the minute, and as runs in order."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from dibs.brokers.contract import Broker

@@ -1,7 +1,5 @@
 """Writes to the ledger on a RabbitMQ server, and reads it through a broker."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 

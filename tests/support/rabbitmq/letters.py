@@ -1,7 +1,5 @@
 """Dead letters as another AMQP client would publish them."""
 
-from __future__ import annotations
-
 import pika
 
 from dibs.brokers.contract import Broker, Queue

@@ -1,7 +1,5 @@
 """A RabbitMQ stream that pika writes and dibs reads."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Coroutine
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Shortens the timeouts of a RabbitMQ broker or consumer that is already open."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 from dibs.brokers.contract import Consumer

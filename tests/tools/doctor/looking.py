@@ -1,7 +1,5 @@
 """Examining a broker as `dibs doctor` does, in this process."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """What `dibs doctor` finds on every broker: each fault is made for real."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """What `dibs doctor` finds in an SQLite database: each fault is made for real."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """Policies and deletions that take jobs away on RabbitMQ, and what workers and `dibs doctor` do about them."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import closing
 

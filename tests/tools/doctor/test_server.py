@@ -1,7 +1,5 @@
 """What `dibs doctor` finds in RabbitMQ: each fault is made for real."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import socket

@@ -1,7 +1,5 @@
 """An app whose jobs stand still until they are told to go on, and a terminal beside it."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

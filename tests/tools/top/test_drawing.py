@@ -1,7 +1,5 @@
 """The drawing of a view: what stands where, at several sizes, whatever strangers wrote."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The forecast in the pane of queues."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dibs.ledger.forecast import Forecast

@@ -1,7 +1,5 @@
 """`dibs top` in a terminal, with workers at work: what is seen, what keys do, and how it ends."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

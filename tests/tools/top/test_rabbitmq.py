@@ -1,7 +1,5 @@
 """`dibs top` and `dibs status` on RabbitMQ: the same screen, and a server that dies while it is open."""
 
-from __future__ import annotations
-
 import re
 import signal
 import urllib.request

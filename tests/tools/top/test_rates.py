@@ -1,7 +1,5 @@
 """The rates between two snapshots."""
 
-from __future__ import annotations
-
 from dibs.ledger.statistics import Minute
 from dibs.tools.top.snapshot import Throughput, TopSnapshot, rates, recent
 from tests.tools.top.views import NOW, queue, worker

@@ -1,7 +1,5 @@
 """What keys do."""
 
-from __future__ import annotations
-
 import pytest
 
 from dibs.tools.top.key_bindings import chosen

@@ -1,7 +1,5 @@
 """A terminal that a program runs in: tmux, on a server of its own, read and typed into as a person would."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

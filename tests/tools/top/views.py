@@ -1,7 +1,5 @@
 """Views for the tests of the drawing: at rest, busy, and with strangers' text."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dibs.brokers.contract import QueueInfo

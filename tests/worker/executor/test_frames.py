@@ -1,7 +1,5 @@
 """Frames: however the bytes are split on their way, the same frames come out."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from hypothesis import given

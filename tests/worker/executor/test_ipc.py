@@ -1,7 +1,5 @@
 """An executor's line: what one thread has read is not waited for by another, whoever reads."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

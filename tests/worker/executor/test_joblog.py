@@ -1,7 +1,5 @@
 """A job's own log: its lines and nobody else's, in whatever way they are logged."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -1,7 +1,5 @@
 """From what stands on the command line to the app."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

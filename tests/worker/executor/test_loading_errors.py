@@ -1,7 +1,5 @@
 """What an app's module raises when it is imported: shown from the module's own line on, without passwords."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Threads that take turns at jobs: one of them alone while jobs are short, all of them as soon as one is not."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """Interrupts hit the run that they are meant for, and nothing else, however they race with its end."""
 
-from __future__ import annotations
-
 import os
 import random
 import signal

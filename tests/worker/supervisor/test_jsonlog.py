@@ -1,7 +1,5 @@
 """A line of the log as a JSON object: the sentence is fixed, and each field is a key that no value can forge."""
 
-from __future__ import annotations
-
 import json
 import logging
 import subprocess

@@ -1,7 +1,5 @@
 """How a worker is to run."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What jobs say of themselves: however often, the last word arrives, and little besides."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

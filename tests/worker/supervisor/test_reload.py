@@ -1,7 +1,5 @@
 """What counts as a change of the code."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """How a worker comes to its end."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

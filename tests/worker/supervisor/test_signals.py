@@ -1,7 +1,5 @@
 """Signals as something that a selector can wait for."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -1,7 +1,5 @@
 """Which executor runs which delivery, and who is guilty when one dies. No process is started here."""
 
-from __future__ import annotations
-
 import time
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """A worker shows itself when something has changed, once a second at the most, and not at all while it is idle."""
 
-from __future__ import annotations
-
 from collections import Counter
 from types import SimpleNamespace
 from typing import cast

@@ -1,7 +1,5 @@
 """Finding a job's thread in a dump of `faulthandler`."""
 
-from __future__ import annotations
-
 from dibs.execution import run
 from dibs.ledger.stack import StackFrame
 from dibs.worker.supervisor.monitoring.stacks import find_in_dump

@@ -1,7 +1,5 @@
 """How much an executor may hold ahead: earned by short jobs, lost by the first long one."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

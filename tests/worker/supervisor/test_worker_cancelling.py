@@ -1,7 +1,5 @@
 """What is to be cancelled ends where it is: just received, waiting to run alone, held ahead, or running."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import cast
 

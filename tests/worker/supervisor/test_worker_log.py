@@ -1,7 +1,5 @@
 """A stranger's id or task name can't write lines of its own into the worker's log, nor steer a terminal."""
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

@@ -5,8 +5,6 @@ that the broker must stop. A marked job stays pending until its inputs have ende
 The tables may change between two batches. After a crash or a rollback, start again with the same jobs.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """What a broker tells about flows, as `Broker.flows`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Literal, Protocol
 

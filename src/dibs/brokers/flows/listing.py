@@ -1,8 +1,6 @@
 """Reads whole flows from their tables, for operators. Unlike in `reading`, the cost grows with a flow's size."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import starmap

@@ -1,7 +1,5 @@
 """Reads the tables of flows. A function with several statements needs one snapshot or a lock on the flow."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator

@@ -8,8 +8,6 @@ does, so duplicates and the order of records do not matter. A broker whose trans
 versions, and uses `following`.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterable, Sequence
 from operator import attrgetter

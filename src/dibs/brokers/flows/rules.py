@@ -4,16 +4,14 @@ A step counts the states of its inputs. Only a change of what an input shows (`S
 duplicate changes nothing, and a replay counts back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Literal
 
 import msgspec
 
-from dibs.brokers.flows.records import End, FlowRecord
 from dibs.ledger.job_info import Status
 from dibs.model.flows import FIRST_VERSION
+lazy from dibs.brokers.flows.records import End, FlowRecord
 
 #: "stalled": an input that must succeed is dead. "skipped": such an input, or the pending job itself, was cancelled.
 #: "released": the broker has taken the ready job, so its inputs no longer matter.

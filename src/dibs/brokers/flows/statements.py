@@ -4,8 +4,6 @@ They have only lookups by key, so the cost of a member does not depend on the si
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from dibs.brokers.flows.rules import CANCEL_MARK, Step
 from dibs.brokers.tables.schema import insert_into
 from dibs.model.flows import FIRST_VERSION

@@ -7,8 +7,6 @@
 It begins no transaction and takes no lock: writers of one flow must take turns.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -21,14 +19,14 @@ from msgspec.structs import replace
 from dibs.brokers.flows import reading, statements
 from dibs.brokers.flows.contract import Cause, Change, FlowSummary, Links
 from dibs.brokers.flows.reading import listed
-from dibs.brokers.flows.records import FlowRecord, read_call
 from dibs.brokers.flows.rules import SEEN, State, Step
-from dibs.brokers.flows.update import Effects, ReadAhead, Update
 from dibs.brokers.tables import schema
 from dibs.brokers.tables.connection import Connection
 from dibs.ledger.job_info import Progress
 from dibs.model.flows import InputEnd
 from dibs.model.message import Message
+lazy from dibs.brokers.flows.records import FlowRecord, read_call
+lazy from dibs.brokers.flows.update import Effects, ReadAhead, Update
 
 Waiting = Literal["pending", "ready", "stalled"]
 

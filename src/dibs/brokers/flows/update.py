@@ -5,8 +5,6 @@ ended. A level costs two reads, or four if a job stalls, whatever the number of 
 such as a failure at the start of a long chain, reads ever more levels at a time.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ Python's fork waits until no other thread uses a database, because SQLite's mute
 A transaction that a fork from C or an interruption has left open is rolled back before the next use.
 """
 
-from __future__ import annotations
-
 import functools
 import gc
 import sqlite3

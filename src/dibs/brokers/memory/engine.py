@@ -3,8 +3,6 @@
 It uses no file and no thread, and reads only dibs' own clock, which a sandbox can replace.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import sys

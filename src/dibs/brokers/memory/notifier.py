@@ -1,7 +1,5 @@
 """Wakes the workers of a database in memory, and the callers that wait for a result."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError

@@ -5,8 +5,6 @@ order of a drain.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 import math
 import sys

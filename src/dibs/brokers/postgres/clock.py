@@ -1,7 +1,5 @@
 """The server's clock, which alone decides what is due, expired or dead."""
 
-from __future__ import annotations
-
 import time
 
 from dibs.model.message import now_ms

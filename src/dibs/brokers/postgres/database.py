@@ -1,7 +1,5 @@
 """One schema of one database, and the only routine that connects to it."""
 
-from __future__ import annotations
-
 import functools
 import math
 import os

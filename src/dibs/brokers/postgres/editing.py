@@ -3,8 +3,6 @@
 `str.replace` and `dict` would hide such a mistake: the server would get a statement that is wrong, or only slow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

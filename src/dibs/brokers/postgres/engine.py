@@ -1,11 +1,9 @@
 """The engine for a PostgreSQL server. `dibs.brokers.sql.engine.Engine` states the contract."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, closing, contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -25,12 +23,10 @@ from dibs.ledger.job_info import Ending
 from dibs.model.diagnostics import Diagnostics
 from dibs.model.url import Address
 from dibs.process.lazy_property import LazyProperty
-
-if TYPE_CHECKING:
-    from dibs.brokers.postgres.caller.session import CallerSessions
-    from dibs.brokers.postgres.caller.transaction import CallerTransactions
-    from dibs.brokers.postgres.consumer.consumer import PostgresConsumer
-    from dibs.brokers.postgres.results import Results
+lazy from dibs.brokers.postgres.caller.session import CallerSessions
+lazy from dibs.brokers.postgres.caller.transaction import CallerTransactions
+lazy from dibs.brokers.postgres.consumer.consumer import PostgresConsumer
+lazy from dibs.brokers.postgres.results import Results
 
 #: The most seconds that a health check waits for each step.
 _CHECK_TIMEOUT = 3.0
@@ -82,6 +78,10 @@ class PostgresEngine(Engine):
             return self._reads.query(statement, parameters)
         return super().query(statement, parameters)
 
+    @property
+    def skew(self) -> int:
+        return self._database.clock.skew
+
     def now(self) -> int:
         return self._database.clock.now()
 
@@ -93,8 +93,6 @@ class PostgresEngine(Engine):
 
     def consume(self, queues: Sequence[str], *, prefix: str) -> Consumer:
         """See `Engine.consume`. The shared connection is closed until its next use, so that a worker has only one."""
-        from dibs.brokers.postgres.consumer.consumer import PostgresConsumer  # noqa: PLC0415 -- producers do not need it
-
         self._shared.close()
         consumer = PostgresConsumer(self._database, queues, prefix=prefix)
         self._consumers = [*(each for each in self._consumers if not each.is_closed), consumer]
@@ -156,18 +154,12 @@ class PostgresEngine(Engine):
 
     @LazyProperty
     def _callers(self) -> CallerTransactions:
-        from dibs.brokers.postgres.caller.transaction import CallerTransactions  # noqa: PLC0415
-
         return CallerTransactions(self._database, self._shared.lend)
 
     @LazyProperty
     def _caller_sessions(self) -> CallerSessions:
-        from dibs.brokers.postgres.caller.session import CallerSessions  # noqa: PLC0415
-
         return CallerSessions(self._database, self._shared.lend)
 
     @LazyProperty
     def _results(self) -> Results:
-        from dibs.brokers.postgres.results import Results  # noqa: PLC0415
-
         return Results(self._database, self._shared.long_snapshot)

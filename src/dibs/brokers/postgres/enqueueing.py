@@ -5,8 +5,6 @@
 A job is an array of the values `_COLUMNS`. A plain job omits those that have their defaults.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import groupby, repeat
@@ -25,6 +23,7 @@ from dibs.errors import MessageTooLarge, UsageError
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, new_id, now_ms
 from dibs.model.selection import visible_tags
+lazy from dibs.brokers.postgres import new_flows
 
 FUNCTION = "dibs_enqueue_batch"
 #: Follows a call, and takes the lock timeouts of the commit and of the call. They differ because a commit that
@@ -107,8 +106,6 @@ def encode(
         batch.bodies = [(each.id, each.body) for each in jobs.messages if rows.is_apart(each)]
         batch.tags = _tag_values(jobs.messages)
         if jobs.members:
-            from dibs.brokers.postgres import new_flows  # noqa: PLC0415 -- most programs have no flows
-
             batch.flows = new_flows.rows_of(jobs.members, jobs.prefix, now_ms() + skew)
     batch.installation, batch.queues = installation, sorted(queues)
     batch.wake = list(jobs.queues) if notify else []

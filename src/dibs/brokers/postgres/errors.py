@@ -1,7 +1,5 @@
 """Translates the errors of the server and of libpq into dibs' errors. `location` never contains a password."""
 
-from __future__ import annotations
-
 from dibs.brokers.faults import BadWrite, OutOfSpace, Rejected
 from dibs.brokers.sql.failover import Disconnected
 from dibs.errors import AccessRefused, BrokerBusy, BrokerError, StoreGone, StoreUnusable

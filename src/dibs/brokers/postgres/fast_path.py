@@ -4,8 +4,6 @@ It calls the functions in `functions/enqueueing.sql`. They store the same rows a
 `enqueueing.FUNCTION`, which takes all other sends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import accumulate
 from operator import attrgetter

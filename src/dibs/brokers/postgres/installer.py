@@ -5,8 +5,6 @@ and replaces the functions in place. New objects get the owner and the rights of
 whole and up to date, no right to create anything is needed.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 import time

@@ -8,8 +8,6 @@ A process of those releases checks the version only when it connects. But each o
 function, a renamed column, or the default of `is_paused`. So it can store nothing, even if it stays connected.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

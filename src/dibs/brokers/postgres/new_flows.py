@@ -4,8 +4,6 @@ The caller's driver runs only that statement, so `FlowTable` runs here, against 
 for a new flow, because the statement refuses a member that already has a step.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby

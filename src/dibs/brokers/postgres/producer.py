@@ -9,8 +9,6 @@ A send waits only briefly for a lock on the shared connection. It then tries wit
 on a separate connection. A process opens one such connection at most, so further sends keep trying.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 import threading

@@ -6,8 +6,6 @@ while the server is away, and disconnects when no caller has waited for a while.
 thread.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

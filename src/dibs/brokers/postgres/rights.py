@@ -3,8 +3,6 @@
 dibs demands them on every `dibs_*` object, so a migration passes them on to new ones.
 """
 
-from __future__ import annotations
-
 from dibs.brokers.postgres.libpq.binding import literal, quote
 
 #: Takes the schema's name. Returns NULL if dibs is not installed there, and otherwise a JSON list of the rights that

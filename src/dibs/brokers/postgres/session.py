@@ -1,7 +1,5 @@
 """One connection to PostgreSQL, as the SQL broker sees it. See `dibs.brokers.sql.engine.Session`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress

@@ -3,8 +3,6 @@
 A read stays until it has its rows. So an error or an interruption harms only the thread that was sending.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

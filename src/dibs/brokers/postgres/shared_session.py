@@ -4,8 +4,6 @@ The server ends it when it has been idle for a minute. A timer here would need a
 from C while a thread waits for the GIL hangs for ever.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """Changes how long one transaction waits: for locks, and for the other side if it has many jobs."""
 
-from __future__ import annotations
-
 from dibs.brokers.tables.connection import Connection
 
 #: Seconds for each 1,000 jobs.

@@ -1,9 +1,10 @@
 """The options of a PostgreSQL URL: dibs' own, and those for libpq. It imports no driver."""
 
-from __future__ import annotations
-
 import os
 import re
+lazy import ssl
+lazy from pathlib import Path
+lazy from urllib.parse import quote
 
 from dibs.errors import BadURL
 from dibs.model.url import Address
@@ -62,8 +63,6 @@ def schema_of(address: Address) -> str:
 
 def location_of(address: Address) -> str:
     """Return the URL for messages, with only those options that say which queues are meant."""
-    from urllib.parse import quote  # noqa: PLC0415 -- keeps `import dibs` light
-
     named = [f"{name}={quote(address.options[name], '/,')}" for name in _PLACE if name in address.options]
     return f"{address.masked}?{'&'.join(named)}" if named else address.masked
 
@@ -94,8 +93,6 @@ def for_libpq(address: Address) -> dict[str, str]:
 
 def _names_roots(options: dict[str, str]) -> bool:
     """Tell whether the user has given libpq root certificates. A service may name some too."""
-    from pathlib import Path  # noqa: PLC0415 -- keeps `import dibs` light
-
     named = [*map(options.get, ("sslrootcert", "service")), *map(os.environ.get, ("PGSSLROOTCERT", "PGSERVICE"))]
     defaults = [os.path.expanduser("~/.postgresql"), os.path.expandvars("%APPDATA%/postgresql")]  # noqa: PTH111
     return any(named) or any(Path(folder, "root.crt").exists() for folder in defaults)
@@ -103,8 +100,6 @@ def _names_roots(options: dict[str, str]) -> bool:
 
 def _system_roots() -> str:
     """Return the certificates that Python trusts. psycopg's own OpenSSL finds the system's only by its variables."""
-    import ssl  # noqa: PLC0415 -- slow to import
-
     paths = ssl.get_default_verify_paths()
     if os.environ.get(paths.openssl_cafile_env) or os.environ.get(paths.openssl_capath_env):
         return "system"

@@ -6,8 +6,6 @@ transaction has no mark.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from dibs.brokers.tables.connection import Connection
 from dibs.errors import AccessRefused
 

@@ -1,8 +1,6 @@
 """Reads the version of a schema that any version of dibs has made. `dibs.brokers.tables.versions` has the rule."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.tables.versions import Versions
 

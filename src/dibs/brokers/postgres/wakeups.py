@@ -5,8 +5,6 @@ It reaches every worker, and so does the timer of a delayed job or a rate. So in
 in vain *rest*: they let the others answer first.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

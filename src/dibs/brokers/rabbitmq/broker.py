@@ -1,7 +1,5 @@
 """`Broker` for RabbitMQ, assembled from the producer, consumers, the ledger and the admin operations."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re
@@ -10,7 +8,7 @@ from collections.abc import Callable, Collection, Generator, Iterator, Mapping, 
 from contextlib import closing
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import msgspec
 from pika import exceptions
@@ -47,20 +45,24 @@ from dibs.outcome import Cause, DeadLetter, cause_of
 from dibs.process.closing import close_with
 from dibs.process.deadlines import limited
 from dibs.system.forks import PID, PerProcess
+lazy from dibs.brokers.rabbitmq.admin import diagnosis, management
+lazy from dibs.brokers.rabbitmq.admin.dead_letters import DeadQueue
+lazy from dibs.brokers.rabbitmq.admin.dead_scan import DeadScan
+lazy from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink
+lazy from dibs.brokers.rabbitmq.admin.move_source import RabbitSource
+lazy from dibs.brokers.rabbitmq.gate.consumer.consumer import GatedConsumer
+lazy from dibs.brokers.rabbitmq.gate.context import GateContext
+lazy from dibs.brokers.rabbitmq.gate.flows.report import RabbitFlows
+lazy from dibs.brokers.rabbitmq.gate.operations import RabbitGate
+lazy from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
+lazy from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
+lazy from dibs.brokers.rabbitmq.queues.flow_batch import mixed_batch
+lazy from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
+lazy from dibs.brokers.rabbitmq.schedules.scheduler import RabbitScheduler
+lazy from dibs.brokers.rabbitmq.schedules.store import RabbitSchedules
+lazy from dibs.ledger.audit import AuditRecord
 
 # These are imported on first use: importing all of them takes longer than a query of the ledger.
-if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.admin.dead_letters import DeadQueue
-    from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink
-    from dibs.brokers.rabbitmq.admin.move_source import RabbitSource
-    from dibs.brokers.rabbitmq.gate.consumer.consumer import GatedConsumer
-    from dibs.brokers.rabbitmq.gate.context import GateContext
-    from dibs.brokers.rabbitmq.gate.flows.report import RabbitFlows
-    from dibs.brokers.rabbitmq.gate.operations import RabbitGate
-    from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
-    from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
-    from dibs.brokers.rabbitmq.schedules.store import RabbitSchedules
-    from dibs.ledger.audit import AuditRecord
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -140,8 +142,6 @@ class RabbitBroker:
                 has_flows |= FLOW in message.headers
         producer = self._producer()
         if has_flows:
-            from dibs.brokers.rabbitmq.queues.flow_batch import mixed_batch  # noqa: PLC0415
-
             batch, messages = mixed_batch(
                 messages, self._names, reply_to=self.reply_queue, is_call=merges, has_ledger=self._has_ledger
             )
@@ -166,10 +166,6 @@ class RabbitBroker:
         raise BadOption(f"enqueue_in needs an SQLite or PostgreSQL broker; this app's is {self.location}.")
 
     def consume(self, queues: Sequence[str], *, limit: int) -> GatedConsumer:
-        from dibs.brokers.rabbitmq.gate.consumer.consumer import GatedConsumer  # noqa: PLC0415
-        from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver  # noqa: PLC0415
-        from dibs.brokers.rabbitmq.schedules.scheduler import RabbitScheduler  # noqa: PLC0415
-
         streams = self._streams if self._has_ledger else None
         topology = Topology(
             self._names, self._types, may_declare=self._may_declare, streams=streams, reported=self._reported
@@ -322,8 +318,6 @@ class RabbitBroker:
     def gate(self) -> RabbitGate:
         with self._own_lock():
             if self._open_gate is None:
-                from dibs.brokers.rabbitmq.gate.operations import RabbitGate  # noqa: PLC0415
-
                 self._open_gate = RabbitGate(
                     self._gate_context(self._control),
                     ledger=lambda: self.ledger,
@@ -336,8 +330,6 @@ class RabbitBroker:
     @property
     def flows(self) -> RabbitFlows:
         """The state of flows, from the gate's leader. See `Broker.flows`."""
-        from dibs.brokers.rabbitmq.gate.flows.report import RabbitFlows  # noqa: PLC0415
-
         return RabbitFlows(self.gate)
 
     @property
@@ -348,8 +340,6 @@ class RabbitBroker:
             )
         with self._own_lock():
             if self._open_ledger is None:
-                from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger  # noqa: PLC0415
-
                 self._open_ledger = RabbitLedger(
                     self._address,
                     self._streams,
@@ -361,8 +351,6 @@ class RabbitBroker:
 
     @property
     def schedules(self) -> RabbitSchedules:
-        from dibs.brokers.rabbitmq.schedules.store import RabbitSchedules  # noqa: PLC0415
-
         with self._own_lock():
             producer = self._producer()
             if self._schedules is None or self._schedules.producer is not producer:
@@ -374,8 +362,6 @@ class RabbitBroker:
     def examine(self, queues: Sequence[Queue] = (), *, is_deep: bool = False) -> Diagnostics:
         """Collect diagnostics from the server. See `Broker.examine`."""
         del is_deep
-        from dibs.brokers.rabbitmq.admin import diagnosis  # noqa: PLC0415
-
         streams = self._streams.arguments() if self._has_ledger else {}
         server = diagnosis.Diagnosis(self._address, self._names, queues, streams=streams).collect(self._timeout)
         not_asked = []
@@ -396,13 +382,9 @@ class RabbitBroker:
 
     def ask_management(self, url: str | None, queues: Collection[str]) -> ManagementDiagnostics | str:
         """Return the diagnostics from the management API, or the reason why there are none. See `management.ask`."""
-        from dibs.brokers.rabbitmq.admin import management  # noqa: PLC0415
-
         return management.ask(self._address, url, self._names, [self._names.stored(queue) for queue in queues])
 
     def source(self) -> RabbitSource:
-        from dibs.brokers.rabbitmq.admin.move_source import RabbitSource  # noqa: PLC0415
-
         return RabbitSource(
             self._address,
             self._names,
@@ -417,8 +399,6 @@ class RabbitBroker:
         )
 
     def sink(self) -> RabbitSink:
-        from dibs.brokers.rabbitmq.admin.move_sink import RabbitSink  # noqa: PLC0415
-
         return RabbitSink(
             self._address,
             self._names,
@@ -447,8 +427,6 @@ class RabbitBroker:
         """Return this process's producer, and create it on first use."""
         with self._own_lock():
             if self._open_producer is None or not self._open_producer.link.is_alive:
-                from dibs.brokers.rabbitmq.queues.producer import RabbitProducer  # noqa: PLC0415
-
                 self._open_producer = RabbitProducer(self._address, self._new_topology(), self._streams)
                 close_with(self, self._open_producer)
                 self._following = None  # it ran on the previous producer's thread
@@ -466,8 +444,6 @@ class RabbitBroker:
         )
 
     def _gate_context(self, control: ControlState) -> GateContext:
-        from dibs.brokers.rabbitmq.gate.context import GateContext  # noqa: PLC0415
-
         return GateContext(
             self._address, self._names, self._producer, self._new_topology, control, self._has_ledger, self._timeout
         )
@@ -525,9 +501,6 @@ class RabbitBroker:
             producer.flush_ledger()
 
     def _dead_letters(self, queue: str) -> DeadQueue:
-        from dibs.brokers.rabbitmq.admin.dead_letters import DeadQueue  # noqa: PLC0415
-        from dibs.brokers.rabbitmq.admin.dead_scan import DeadScan  # noqa: PLC0415
-
         scan = partial(
             DeadScan, queue, self._names, self._address, may_declare=self._may_declare, timeout=self._timeout
         )

@@ -1,7 +1,5 @@
 """Reads and checks the options of a RabbitMQ URL. Checking a URL must not import the broker or its driver."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -5,8 +5,6 @@ a namespace. So an app records its claim when it declares a queue with a dot. If
 belongs to each namespace that its name begins with.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping
 

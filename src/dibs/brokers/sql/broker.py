@@ -3,12 +3,10 @@
 It declares queues and enqueues by itself. `consumer/` has the worker's half, and `admin/` the operator's.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from dibs.brokers.contract import (
     CancelAnswer,
@@ -31,17 +29,15 @@ from dibs.model.names import is_family
 from dibs.model.selection import EVERY, Selection
 from dibs.outcome import Cause, DeadLetter
 from dibs.process.lazy_property import LazyProperty
-
-if TYPE_CHECKING:
-    from dibs.brokers.sql.admin.admin import SqlAdmin
-    from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
-    from dibs.brokers.sql.flows.report import SqlFlows
-    from dibs.brokers.sql.gate.report import SqlGate
-    from dibs.brokers.sql.ledger.ledger import SqlLedger
-    from dibs.brokers.sql.schedules.store import SqlSchedules
-    from dibs.ledger.audit import AuditRecord
-    from dibs.model.diagnostics import Diagnostics
-    from dibs.model.pauses import PausedTask
+lazy from dibs.brokers.sql.admin.admin import SqlAdmin
+lazy from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
+lazy from dibs.brokers.sql.flows.report import SqlFlows
+lazy from dibs.brokers.sql.gate.report import SqlGate
+lazy from dibs.brokers.sql.ledger.ledger import SqlLedger
+lazy from dibs.brokers.sql.schedules.store import SqlSchedules
+lazy from dibs.ledger.audit import AuditRecord
+lazy from dibs.model.diagnostics import Diagnostics
+lazy from dibs.model.pauses import PausedTask
 
 # Served by the primary key.
 _EXISTING = "SELECT name FROM dibs_queues WHERE name IN (SELECT value FROM json_each(?))"
@@ -190,8 +186,6 @@ class SqlBroker:
 
     @property
     def flows(self) -> SqlFlows:
-        from dibs.brokers.sql.flows.report import SqlFlows  # noqa: PLC0415 -- most programs have no flows
-
         return SqlFlows(self._engine, self._prefix, has_app=self._app_scope.has_app)
 
     @property
@@ -217,11 +211,7 @@ class SqlBroker:
 
     @LazyProperty
     def _ledger(self) -> SqlLedger:
-        from dibs.brokers.sql.ledger.ledger import SqlLedger  # noqa: PLC0415 -- many producers await no result
-
         return SqlLedger(self._engine, self._app_scope)
 
     def _admin(self) -> SqlAdmin:
-        from dibs.brokers.sql.admin.admin import SqlAdmin  # noqa: PLC0415 -- producers do not need it
-
         return SqlAdmin(self._engine, self._app_scope, lambda: self._unstored)

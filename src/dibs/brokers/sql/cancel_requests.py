@@ -4,8 +4,6 @@ A transition that requeues such a job cancels it in the same transaction, so the
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping
 from operator import itemgetter

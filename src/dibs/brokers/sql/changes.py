@@ -1,7 +1,5 @@
 """What a transaction has done to jobs, as values."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Mapping
 from typing import Any, Literal

@@ -3,8 +3,6 @@
 The jobs of a claim are mostly alike. So an engine returns groups, which have the shared columns only once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import count, groupby, repeat
 from operator import attrgetter, itemgetter

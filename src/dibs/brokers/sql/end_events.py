@@ -3,8 +3,6 @@
 A feature that depends on ends adds its step to `handle`. `split` must leave its jobs in the rest.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 

@@ -5,13 +5,11 @@ these protocols and implements their abstract members. The other members have de
 a disk. `tests/conformance/` holds the contract.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
-from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
+lazy from concurrent.futures import Future
 
 from dibs.brokers.contract import Capabilities, Consumer
 from dibs.brokers.sql.rows import MAX_BODY_BYTES, NewJobs
@@ -20,15 +18,12 @@ from dibs.errors import BrokerError
 from dibs.ledger.job_info import Ending
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import Delivery, now_ms
-
-if TYPE_CHECKING:
-    from dibs.brokers.sql.changes import Changes
-    from dibs.brokers.sql.job_table import Exchange, JobTable
-    from dibs.brokers.sql.split_batch import Settled
-    from dibs.brokers.sql.workers import Receipt, Worker
-    from dibs.brokers.tables.ledger.queue_stats import Begun
-    from dibs.model.diagnostics import Diagnostics
-
+lazy from dibs.brokers.sql.changes import Changes
+lazy from dibs.brokers.sql.job_table import Exchange, JobTable
+lazy from dibs.brokers.sql.split_batch import Settled
+lazy from dibs.brokers.sql.workers import Receipt, Worker
+lazy from dibs.brokers.tables.ledger.queue_stats import Begun
+lazy from dibs.model.diagnostics import Diagnostics
 
 #: The default capabilities. An engine replaces the values in which it differs.
 CAPABILITIES = Capabilities(
@@ -100,6 +95,11 @@ class Engine(Protocol):
     def long_snapshot(self) -> AbstractContextManager[Connection]:
         """Do as `snapshot` for a download that must not hold up other calls."""
         return self.snapshot()
+
+    @property
+    def skew(self) -> int:
+        """The same as `JobTable.skew`, for a reader that needs nothing else of that table's code."""
+        return 0
 
     def now(self) -> int:
         """Return the time by which stored times are compared, in ms since 1970. Opens nothing."""

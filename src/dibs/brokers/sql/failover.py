@@ -4,8 +4,6 @@ A step borrows its session itself. It has as long as an enqueue, which has its o
 the jobs' ids whether a commit took place.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import time

@@ -4,8 +4,6 @@ Its methods change only the jobs. `transitions.py` calls them and adds the conse
 fenced by its receipt, so a worker that has lost a job cannot change it. `tests/conformance/` holds the contract.
 """
 
-from __future__ import annotations
-
 import json
 from abc import abstractmethod
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -22,25 +20,10 @@ from dibs.brokers.sql.split_batch import SplitBatch
 from dibs.brokers.sql.workers import Receipt
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import queue_stats
-from dibs.brokers.tables.states import DELAYED, DUE, PARKED, PENDING, READY, RUNNING
+from dibs.brokers.tables.states import DELAYED, DUE, PARKED, READY, RUNNING, WAITING
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import Delivery, Message, now_ms
 
-#: The index ranges of the ready and of the delayed jobs. A job that is due counts as ready, also if it is parked
-#: or no worker has promoted it. A pending job counts as delayed, and a stalled job as neither.
-WAITING: dict[PurgeState, tuple[str, ...]] = {
-    "ready": (
-        f"state = {READY}",
-        f"state = {PARKED} AND due <= :now",
-        f"state = {DELAYED} AND due <= :now",
-    ),
-    "delayed": (
-        f"state = {DELAYED} AND due IS NULL",
-        f"state = {DELAYED} AND due > :now",
-        f"state = {PARKED} AND due > :now",
-        f"state = {PENDING}",
-    ),
-}
 #: Counts the ready jobs of `:queue` that are stored as delayed or parked. Served by dibs_by_due.
 COUNT_DUE = " + ".join(
     f"(SELECT count(*) FROM dibs_jobs WHERE {part} AND queue = :queue)"  # noqa: S608 -- built from constants

@@ -5,8 +5,6 @@ can also empty the table while producers remember its rows. A worker adds its ow
 A session that may not write adds them to each of its queries instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A worker's reconciler and its scheduler share the row. Each joins and leaves by 
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 
 import msgspec

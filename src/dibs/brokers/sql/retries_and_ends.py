@@ -3,8 +3,6 @@
 `Transaction.settle` stores the resulting `Settlement`.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, assert_never
 

@@ -3,8 +3,6 @@
 Only this module and `claimed_rows.py` list a message's columns. Statements take their lists from the row classes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import chain, groupby
@@ -23,6 +21,7 @@ from dibs.model.headers import FLOW
 from dibs.model.message import Message, now_ms
 from dibs.model.sizes import HEADER_DEPTH
 from dibs.outcome import DeadLetter
+lazy from dibs.brokers.sql.flows import pending
 
 #: While a job is being moved, the lowest bits of its receipt hold its earlier state.
 STATE_BITS = 2
@@ -142,8 +141,6 @@ class NewJobs:
                 )
         self.members = [message for message in messages if FLOW in message.headers]
         if self.members:
-            from dibs.brokers.sql.flows import pending  # noqa: PLC0415 -- most programs have no flows
-
             given = [(each, pending.has_inputs(each)) for each in messages]
             stored = [(pending.hold(each) if waits else each, waits) for each, waits in given]
             self.messages = [each for each, _ in stored]

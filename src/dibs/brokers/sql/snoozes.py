@@ -1,7 +1,5 @@
 """Finds the replayed jobs whose snoozes must be reset, or whose steps are forgotten. Begins no transaction."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Sequence
 from itertools import starmap

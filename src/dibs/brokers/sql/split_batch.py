@@ -4,8 +4,6 @@ A job is simply done if its end changes only its own row, its log and the statis
 as columns, which an engine stores with few statements. `retries_and_ends.py` sorts the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import repeat
 from operator import sub

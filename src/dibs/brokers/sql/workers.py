@@ -3,13 +3,11 @@
 A worker has a row until it leaves or is found dead. Only the engine can tell whether it is alive.
 """
 
-from __future__ import annotations
-
 import json
 import os
-import socket
 from collections.abc import Sequence
 from typing import NamedTuple
+lazy import socket
 
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import insert_into

@@ -3,8 +3,6 @@
 The connection may already hold the write lock, so the tables are created or migrated in its transaction too.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import time
 import weakref
@@ -12,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, NoReturn
+
+lazy from sqlalchemy import event
 
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.rows import NewJobs
@@ -77,8 +77,6 @@ def _keep_open(connection: Any) -> None:
     transaction = weakref.ref(connection.get_transaction())
     if connection.info.get(_KEPT, (None,))[0] == transaction:
         return
-    from sqlalchemy import event  # noqa: PLC0415 -- not a dependency, but the caller has imported it
-
     while savepoint._previous_nested is not None:  # noqa: SLF001 -- no public name leads to the outermost one
         savepoint = savepoint._previous_nested  # noqa: SLF001
     connection.info[_KEPT] = transaction, savepoint._savepoint  # noqa: SLF001

@@ -1,14 +1,11 @@
 """The resources that one process has open for one database file."""
 
-from __future__ import annotations
-
 import math
 import os
 import sqlite3
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from typing import TYPE_CHECKING
 
 from dibs.brokers.sqlite.group_commit import GroupCommit
 from dibs.brokers.sqlite.notifier import IdleWorkers, Waiters
@@ -21,10 +18,8 @@ from dibs.process.deadlines import limited
 from dibs.process.interruptions import ensuring
 from dibs.system.blocking import is_held, release_if_held
 from dibs.system.forks import PID
-
-if TYPE_CHECKING:
-    from dibs.brokers.sqlite.consumer.worker_session import SqliteWorkerSession
-    from dibs.brokers.sqlite.results import ResultWaiter
+lazy from dibs.brokers.sqlite.consumer.worker_session import SqliteWorkerSession
+lazy from dibs.brokers.sqlite.results import ResultWaiter
 
 
 class OpenDatabase:
@@ -100,16 +95,12 @@ class OpenDatabase:
             yield self._second
 
     def join(self, queues: Sequence[str]) -> SqliteWorkerSession:
-        from dibs.brokers.sqlite.consumer.worker_session import SqliteWorkerSession  # noqa: PLC0415 -- for workers
-
         worker = SqliteWorkerSession(self.store, self.idle_workers, self.waiters, queues)
         self._workers = [known for known in self._workers if known.is_open] + [worker]
         return worker
 
     def waiting(self, prefix: str) -> ResultWaiter:
         """Return the waiter for the jobs of a namespace. The first call starts its thread."""
-        from dibs.brokers.sqlite.results import ResultWaiter  # noqa: PLC0415 -- many producers await no result
-
         with self.store.reading:
             if self._is_closing:
                 raise BrokerUnavailable(f"The broker of {self.store.path} is closed.")

@@ -4,8 +4,6 @@ It changes nothing: it creates no table or directory, and runs no migration.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import os
 import socket
 import sqlite3

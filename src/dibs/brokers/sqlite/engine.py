@@ -1,15 +1,12 @@
 """The engine for an SQLite file. `dibs.brokers.sql.engine.Engine` states the contract."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import threading
 from collections.abc import Iterator, Sequence
-from concurrent.futures import Future
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy from concurrent.futures import Future
 
 from msgspec.structs import replace
 
@@ -18,6 +15,7 @@ from dibs.brokers.sql.engine import CAPABILITIES, Engine
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sqlite import caller_transaction
 from dibs.brokers.sqlite.database import OpenDatabase
+from dibs.brokers.sqlite.fast_path import FastEnqueue
 from dibs.brokers.sqlite.group_commit import PendingWrite
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.storage import forking
@@ -33,9 +31,10 @@ from dibs.process.interruptions import ensuring
 from dibs.system.blocking import is_held, release_if_held
 from dibs.system.forks import PerProcess
 from dibs.system.locks import try_lock
-
-if TYPE_CHECKING:
-    from dibs.model.diagnostics import Diagnostics
+lazy from dibs.brokers.sql.admin.storage_check import try_jobs
+lazy from dibs.brokers.sql.consumer.consumer import SqlConsumer
+lazy from dibs.brokers.sqlite.diagnostics import diagnose
+lazy from dibs.model.diagnostics import Diagnostics
 
 #: Seconds that a health check waits for other writers at most.
 _CHECK_TIMEOUT = 3.0
@@ -129,8 +128,6 @@ class SqliteEngine(Engine):
                 raise
 
     def consume(self, queues: Sequence[str], *, prefix: str) -> Consumer:
-        from dibs.brokers.sql.consumer.consumer import SqlConsumer  # noqa: PLC0415 -- for workers
-
         return SqlConsumer(self._open().join(queues), queues, prefix=prefix)
 
     def watch(self, job_id: str, *, prefix: str) -> Future[Ending | None]:
@@ -147,8 +144,6 @@ class SqliteEngine(Engine):
 
     def check_storage(self) -> None:
         """Raise if the disk is nearly full, if a job is refused, or if a page cannot be written and synced."""
-        from dibs.brokers.sql.admin.storage_check import try_jobs  # noqa: PLC0415 -- for operators
-
         opened = self._opened  # not opened again if it was replaced: that would close another thread's consumer
         if opened is None or opened.store.pid != os.getpid():
             opened = self._open()
@@ -159,14 +154,12 @@ class SqliteEngine(Engine):
             store.limit_waiting(connection, _CHECK_TIMEOUT)
             try:
                 with store.write(connection):
-                    try_jobs(opened.session, _CHECK_BODIES)
+                    try_jobs(connection, FastEnqueue(connection).enqueue, _CHECK_BODIES)
                     write_page(connection)
             finally:
                 store.limit_waiting(connection, self._timeout)
 
     def examine(self, *, is_deep: bool) -> Diagnostics:
-        from dibs.brokers.sqlite.diagnostics import diagnose  # noqa: PLC0415 -- for operators
-
         return diagnose(self._path, self.capabilities.server, is_unsafe=self._is_unsafe, is_deep=is_deep)
 
     def identify(self) -> str:

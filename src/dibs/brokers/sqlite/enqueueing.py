@@ -4,19 +4,18 @@ A signal handler or finalizer may enqueue, and may be unable to import. So only 
 and an app with keys has made it before: see `Scheme.load_gate`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
 from dibs.brokers.sql.rows import NewJobs
 from dibs.brokers.sqlite.fast_path import FAULTS, FastEnqueue
-from dibs.brokers.sqlite.session import job_table
 from dibs.brokers.sqlite.storage.errors import is_uncertain
 from dibs.brokers.tables.connection import Connection
 from dibs.errors import BrokerError, DibsError, HandoverUncertain
 from dibs.model.keys import KEYS
+lazy from dibs.brokers.sql.transitions import Transaction
+lazy from dibs.brokers.sqlite.tables.job_table import JOBS
 
 
 class Inserter(Protocol):
@@ -30,9 +29,7 @@ def choose_inserter(connection: Connection, sends: Sequence[NewJobs]) -> Inserte
     """Return the inserter for these sends. It may have to be imported, so do not hold the write lock yet."""
     if not any(send.rows and (send.members or any(KEYS in each.headers for each in send.messages)) for send in sends):
         return FastEnqueue(connection)
-    from dibs.brokers.sql.transitions import Transaction  # noqa: PLC0415 -- plain jobs do not need it
-
-    return Transaction(connection, job_table())
+    return Transaction(connection, JOBS)
 
 
 def insert_each(

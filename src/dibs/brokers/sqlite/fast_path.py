@@ -5,8 +5,6 @@ in a single call into SQLite. `consumer/fast_path.py` is the workers' fast path.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import functools
 import json
 import sqlite3

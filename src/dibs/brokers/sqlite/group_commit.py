@@ -7,8 +7,6 @@ The fsync follows the commit. Meanwhile other processes can write, and an idle w
 returns only after the fsync.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

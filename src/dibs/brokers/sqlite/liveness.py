@@ -4,22 +4,17 @@ A worker has a row and a lock file. The file is locked before the row is visible
 the worker and all its executors have ended.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from enum import Enum
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from dibs.brokers.tables.states import RUNNING
 from dibs.system.identity import boot_id
 from dibs.system.locks import take_presence, unlock
 from dibs.text.commands import shell
-
-if TYPE_CHECKING:
-    from dibs.brokers.sql.workers import Worker
+lazy from dibs.brokers.sql.workers import Worker
 
 # Served by dibs_running: one worker's receipts are a range.
 HELD = f"SELECT count(*) FROM dibs_jobs WHERE state = {RUNNING} AND receipt BETWEEN ? AND ?"  # noqa: S608

@@ -7,8 +7,6 @@ callers'
 table.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import zlib

@@ -5,8 +5,6 @@ commit that ends jobs, the writer writes a byte to each FIFO whose mask matches.
 one read of mapped memory. A wake-up is only a hint: a waiting process also checks once a second.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Collection, Mapping

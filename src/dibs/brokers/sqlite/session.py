@@ -1,14 +1,10 @@
 """One connection to a database file, as the SQL broker sees it. See `dibs.brokers.sql.engine.Session`."""
 
-from __future__ import annotations
-
-import functools
 import os
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
 from itertools import chain
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -21,21 +17,11 @@ from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.system.fifos import poke
-
-if TYPE_CHECKING:
-    from dibs.brokers.sql.changes import Changes
-    from dibs.brokers.sql.workers import Worker
-    from dibs.brokers.sqlite.tables.job_table import SqliteJobTable
+lazy from dibs.brokers.sql.changes import Changes
+lazy from dibs.brokers.sql.workers import Worker
+lazy from dibs.brokers.sqlite.tables.job_table import JOBS, SqliteJobTable
 
 _STATUS = msgspec.json.Decoder(WorkerInfo)
-
-
-@functools.cache
-def job_table() -> SqliteJobTable:
-    """Return the statements on jobs and on the gate. A producer of plain jobs needs none of them."""
-    from dibs.brokers.sqlite.tables.job_table import JOBS  # noqa: PLC0415
-
-    return JOBS
 
 
 class SqliteSession(Session):
@@ -55,7 +41,7 @@ class SqliteSession(Session):
 
     @property
     def jobs(self) -> SqliteJobTable:
-        return job_table()
+        return JOBS
 
     def read(self) -> AbstractContextManager[None]:
         return errors.translated(self._store.path)

@@ -1,7 +1,5 @@
 """The part of a database driver that shared statements use. A connection or a cursor of `sqlite3` fits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, Protocol
 

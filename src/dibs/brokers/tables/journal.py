@@ -4,8 +4,6 @@
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import groupby
@@ -17,6 +15,7 @@ from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, STALLED
 from dibs.ledger.job_info import StepInfo
 from dibs.ledger.journal_pages import PAGE_BYTES, JournalPage, PageRequest
 from dibs.model.journal import STEP_TAG, with_offsets
+lazy from dibs.model.steps import list_steps
 
 #: After an ANALYZE of few journals, SQLite would read the whole table.
 BY_KEY = "dibs_journal INDEXED BY sqlite_autoindex_dibs_journal_1"
@@ -87,8 +86,6 @@ def read_pages(
 
 def read_steps(connection: Connection, ids: Collection[str]) -> dict[str, list[StepInfo]]:
     """Return `JobInfo.steps` for those of the jobs that have a journal."""
-    from dibs.model.steps import list_steps  # noqa: PLC0415 -- an enqueue does not need it
-
     rows = connection.execute(STEPS, (json.dumps(list(ids)), b"\0", bytes([STEP_TAG]))).fetchall()
     return {
         job_id: [

@@ -3,8 +3,6 @@
 Begins and ends no transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from dibs.brokers.tables.connection import Connection

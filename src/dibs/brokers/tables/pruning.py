@@ -1,8 +1,6 @@
 """Deletes finished jobs whose `keep` has passed, and the rows that belong to a deleted job. Begins no transaction."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@ Begins and ends no transaction. No content of a row makes a read fail, whichever
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter
@@ -15,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from dibs.brokers.tables import journal, tags
+from dibs.brokers.tables import tags
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import BODY, read_time, select_list
 from dibs.brokers.tables.states import (
@@ -45,11 +43,12 @@ from dibs.ledger.job_info import (
     read_cursor,
 )
 from dibs.ledger.privacy import for_operator
-from dibs.model.body import as_written
 from dibs.model.checkpoints import count_snoozes, read_saved
 from dibs.model.headers import SNOOZE_REASON, STEPS, read_tags, user_headers
 from dibs.model.message import now_ms
 from dibs.outcome import RESULT_BYTES
+lazy from dibs.brokers.tables import journal
+lazy from dibs.model.body import as_written
 
 #: By the stored state. A job with one of the states `_TIMED` is reported as ready once it is due.
 _STATUSES: dict[int, Status] = {

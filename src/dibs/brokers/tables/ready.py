@@ -4,8 +4,6 @@ It reads only the front of a queue at each priority, so its cost does not grow w
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from dibs.brokers.tables import states
 from dibs.brokers.tables.connection import Connection
 

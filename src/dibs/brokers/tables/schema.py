@@ -1,9 +1,8 @@
 """Creates the tables of `schema.sql`, and builds the column lists of statements. Begins and ends no transaction."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
+lazy from importlib import resources
 
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.versions import Versions
@@ -27,8 +26,6 @@ def create(connection: Connection) -> None:
 
 def objects() -> dict[str, str]:
     """Return the statement that creates each table and index, in order and without comments."""
-    from importlib import resources  # noqa: PLC0415 -- slow to import, and files are rarely created
-
     text = resources.files("dibs.brokers.tables").joinpath("schema.sql").read_text("utf-8")
     statements = (" ".join(each.split()) for each in re.sub("--.*", "", text).split(";")[:-1])
     return {re.findall(r"dibs_\w+", statement)[0]: statement for statement in statements}

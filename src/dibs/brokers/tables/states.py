@@ -19,11 +19,25 @@ Statements rely on the order of the states: `state < RUNNING` waits, `state < DE
 uses a partial index only if the query repeats its condition. The `.sql` files have the same numbers without names.
 """
 
-from __future__ import annotations
-
 STALLED, PENDING, PARKED, READY, DELAYED, RUNNING, DEAD, DONE, CANCELLED = range(-3, 6)
 #: The states before `RUNNING`. Each has an index that leads to the jobs of one queue.
 QUEUED = READY, DELAYED, PARKED, PENDING, STALLED
 
 #: The time at which a job is due, or NULL.
 DUE = "nullif(due, 0)"
+
+#: The index ranges of the ready and of the delayed jobs. A job that is due counts as ready, also if it is parked
+#: or no worker has promoted it. A pending job counts as delayed, and a stalled job as neither.
+WAITING = {
+    "ready": (
+        f"state = {READY}",
+        f"state = {PARKED} AND due <= :now",
+        f"state = {DELAYED} AND due <= :now",
+    ),
+    "delayed": (
+        f"state = {DELAYED} AND due IS NULL",
+        f"state = {DELAYED} AND due > :now",
+        f"state = {PARKED} AND due > :now",
+        f"state = {PENDING}",
+    ),
+}

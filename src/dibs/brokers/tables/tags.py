@@ -3,8 +3,6 @@
 The index only proposes candidates, and a job's headers decide.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any

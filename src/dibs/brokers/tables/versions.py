@@ -4,8 +4,6 @@ The table `dibs_meta` has the `version` of the schema, and the `oldest` version 
 migration that older code can ignore raises only `version`. Any other raises both, and refuses older workers.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dibs.version import VERSION

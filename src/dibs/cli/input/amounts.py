@@ -1,7 +1,5 @@
 """The argparse types of flags that take a duration or a rate. `dibs.model.parsing.amounts` has the syntax."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from collections.abc import Callable

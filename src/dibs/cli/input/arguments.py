@@ -1,14 +1,11 @@
 """The options that several commands share, the app that they name, and confirmations."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os
 import sys
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
 
 from dibs.app import Dibs
 from dibs.brokers.contract import Broker, known_queues
@@ -22,10 +19,11 @@ from dibs.model.message import now_ms
 from dibs.operations.actions.audit import acting
 from dibs.text.commands import url_setting
 from dibs.text.escaping import trimmed, visible
-from dibs.worker.loading import load_app
-
-if TYPE_CHECKING:
-    from dibs.model.parsing.ranges import Range
+lazy from dibs.cli.output.catching_up import catching_up
+lazy from dibs.model.parsing.ranges import Range, read_range
+lazy from dibs.operations.actions.impact import describe_namespaces
+lazy from dibs.operations.reports.status import ping_workers
+lazy from dibs.worker.loading import load_app
 
 #: The exit code when the user does not confirm.
 DECLINED = 3
@@ -94,8 +92,6 @@ def typed_range(options: argparse.Namespace, default: float | None) -> Range:
     Raises:
         BadOption: a time is invalid or ambiguous, or the range is empty.
     """
-    from dibs.model.parsing.ranges import read_range  # noqa: PLC0415 -- keeps `dibs enqueue` fast
-
     return read_range(options.start, options.end, now=now_ms(), default=default)
 
 
@@ -192,8 +188,6 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
     Raises:
         UsageError: no queue was found.
     """
-    from dibs.cli.output.catching_up import catching_up  # noqa: PLC0415 -- keeps `dibs enqueue` fast
-
     found = app.queue_names.union(names)
     if (families := state_of(app).queues.families) or not found:
         with suppress(LedgerUnavailable), catching_up(app.broker.ledger):
@@ -204,8 +198,6 @@ def find_queues(app: Dibs, names: Collection[str] = ()) -> frozenset[str]:
 
 def find_workers(app: Dibs) -> list[WorkerInfo] | None:
     """Return the live workers, or None without a ledger and during an alarm."""
-    from dibs.operations.reports.status import ping_workers  # noqa: PLC0415 -- keeps `dibs enqueue` fast
-
     return ping_workers(app.broker).known_workers
 
 
@@ -244,8 +236,6 @@ def confirm(options: argparse.Namespace, question: str) -> bool:
 
 def confirm_removal(options: argparse.Namespace, question: str, broker: Broker, queues: Iterable[str]) -> bool:
     """Call `confirm` for a change to these queues. Without an app, first name the namespaces that it reaches."""
-    from dibs.operations.actions.impact import describe_namespaces  # noqa: PLC0415 -- keeps `dibs enqueue` fast
-
     if not options.app and broker.capabilities.lists_queues and (warning := describe_namespaces(queues)):
         print(f"dibs: {visible(warning)}", file=sys.stderr)
     return confirm(options, question)

@@ -4,8 +4,6 @@ A task may be given by its short name. An unknown name gets only a warning: a sc
 jobs yet.
 """
 
-from __future__ import annotations
-
 import argparse
 import datetime as dt
 import sys

@@ -1,7 +1,5 @@
 """Lines of text from a pipe or a file, as editors save them: with any line end, with or without a byte order mark."""
 
-from __future__ import annotations
-
 import codecs
 import io
 import os

@@ -1,7 +1,5 @@
 """Corrects a command line whose app or broker precedes the command, as in `celery -A shop worker`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Sequence

@@ -3,17 +3,12 @@
 The broker is asked only about names that have such blanks.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
-from typing import TYPE_CHECKING
 
 from dibs.errors import LedgerUnavailable
 from dibs.text.escaping import trimmed
-
-if TYPE_CHECKING:
-    from dibs.brokers.contract import Broker
+lazy from dibs.brokers.contract import Broker
 
 #: The options that hold such names, by their `dest`.
 QUEUE_OPTIONS = ("queue", "queues", "names")

@@ -1,7 +1,5 @@
 """The argument parser of every command: it cleans values, and accepts options anywhere among the arguments."""
 
-from __future__ import annotations
-
 import argparse
 import functools
 import itertools
@@ -16,6 +14,8 @@ from dibs.model.message import now_ms
 from dibs.model.url import mask
 from dibs.text.commands import shell
 from dibs.text.escaping import trimmed, visible
+lazy from dibs.model.parsing.times import parse_time
+lazy from dibs.text.manual import describe_manual
 
 #: The messages of `dibs send` are data. The dashboard's files are looked up as typed first.
 _VERBATIM = frozenset({"texts", "token", "password"})
@@ -107,8 +107,6 @@ class Parser(argparse.ArgumentParser):
 
     def format_help(self, formatter: argparse.HelpFormatter | None = None) -> str:
         """Return the help. The manual's path is not in the epilog, where argparse would expand a `%` in it."""
-        from dibs.text.manual import describe_manual  # noqa: PLC0415 -- keeps the commands fast
-
         return super().format_help(formatter) + (f"\n{describe_manual()}" if self.is_main else "")
 
     def error(self, message: str) -> NoReturn:
@@ -122,8 +120,6 @@ class Parser(argparse.ArgumentParser):
 
 def _join_time(words: Sequence[str]) -> str | None:
     """Return the longest time or age that consists of the first two or more words."""
-    from dibs.model.parsing.times import parse_time  # noqa: PLC0415 -- keeps `dibs --help` fast
-
     for count in range(len(words), 1, -1):
         text = " ".join(words[:count])
         with suppress(BadOption):

@@ -1,7 +1,5 @@
 """Shows a progress bar while a command loads the ledger, and warns of missing history (RabbitMQ)."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Formats dead letters as text and as JSON."""
 
-from __future__ import annotations
-
 import base64
 import datetime as dt
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Formats times, durations, sizes and message bodies as text and for JSON."""
 
-from __future__ import annotations
-
 import datetime as dt
 import shutil
 import sys
@@ -12,6 +10,7 @@ import msgspec
 from dibs.model.pauses import PausedTask
 from dibs.model.serialization.encrypted import with_labels
 from dibs.text.escaping import visible
+lazy from dibs.system.dates import LAST_MS
 
 
 def clock(ms: int) -> str:
@@ -28,8 +27,6 @@ def iso(ms: int | None, zone: dt.tzinfo | None) -> str | None:
 
 def _seconds(ms: int) -> float:
     """Return a timestamp that has a date. Some producers use a later one for "never"."""
-    from dibs.system.dates import LAST_MS  # noqa: PLC0415 -- keeps `dibs --help` fast
-
     return min(ms, LAST_MS) / 1000
 
 

@@ -1,7 +1,5 @@
 """Formats jobs as text and as JSON, with their place in a flow."""
 
-from __future__ import annotations
-
 import base64
 import datetime as dt
 import json

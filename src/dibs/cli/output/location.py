@@ -1,13 +1,11 @@
 """Names the broker in an empty answer and in a "not found" error. Their usual cause is the wrong broker."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 
 from dibs.app import Dibs
 from dibs.text.escaping import visible
-from dibs.worker.django_advice import lacks_manage
+lazy from dibs.worker.django_advice import lacks_manage
 
 
 def describe_broker(app: Dibs) -> str:

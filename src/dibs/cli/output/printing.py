@@ -1,7 +1,5 @@
 """Prints a command's answer: a line, a table or JSON."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence

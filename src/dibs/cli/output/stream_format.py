@@ -1,7 +1,5 @@
 """Prints the streams of a job as they change: for people, or as lines of JSON."""
 
-from __future__ import annotations
-
 import json
 
 from dibs.model.stream_view import Change

@@ -4,8 +4,6 @@ Charts are drawn in a box of fixed units that is stretched to the available spac
 template adds the labels and axes. Their parts are numbers, so no untrusted text is inserted unescaped.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

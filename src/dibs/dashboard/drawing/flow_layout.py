@@ -5,8 +5,6 @@ follows. Arrows that skip a column get a lane there, so that none passes behind 
 and arrows that skip a row run down the left side. The states of jobs move nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from statistics import fmean
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Lays out a job's timeline: its waits and its runs, in order."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dibs.ledger.job_info import JobInfo, RunInfo

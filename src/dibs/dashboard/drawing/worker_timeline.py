@@ -5,8 +5,6 @@ of slots that it used. Consecutive runs that are too short to see are drawn as o
 run is drawn too wide, so its height makes up for that: it is the share of such failures among the runs nearby.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush

@@ -4,8 +4,6 @@ A page's `read` blocks and returns its template's variables. The template's bloc
 rendered again while the page is open, and are sent if they have changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from types import MappingProxyType
 

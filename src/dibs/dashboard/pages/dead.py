@@ -3,8 +3,6 @@
 They are listed from the ledger, because on RabbitMQ reading them from the queue would hide them from other clients.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dibs.dashboard.filters import resolve

@@ -1,7 +1,5 @@
 """The groups of errors in a range of time: what fails, how often, and since which release."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Annotated

@@ -1,7 +1,5 @@
 """One flow: its dead letters, its picture, where its time went, and the jobs of one box."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Annotated
 

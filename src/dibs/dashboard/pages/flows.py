@@ -1,7 +1,5 @@
 """The stalled, unfinished and finished flows."""
 
-from __future__ import annotations
-
 from dibs.dashboard.drawing.flow_layout import divide_bar
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource

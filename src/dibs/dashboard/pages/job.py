@@ -1,7 +1,5 @@
 """One job: its history, its streams, its arguments and its outcome."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Jobs, newest first, with filters, and the search by id."""
 
-from __future__ import annotations
-
 from typing import Literal, cast
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Limits and unique keys: the jobs that run and wait."""
 
-from __future__ import annotations
-
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.model.keys import MAX_RUNNING

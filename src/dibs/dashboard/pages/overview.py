@@ -1,7 +1,5 @@
 """The overview: is all well? Charts, each queue in a row, the runs of each worker, and the latest actions."""
 
-from __future__ import annotations
-
 import heapq
 from functools import partial
 from typing import Annotated, Literal

@@ -1,7 +1,5 @@
 """The queues and their counts, with buttons to pause, resume and purge them."""
 
-from __future__ import annotations
-
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 

@@ -1,7 +1,5 @@
 """One schedule: its rule, next times, last ticks and arguments."""
 
-from __future__ import annotations
-
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.pages.job import name_arguments
 from dibs.dashboard.source import DataSource

@@ -1,7 +1,5 @@
 """Schedules by name, with a search and a filter by status."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Annotated
 

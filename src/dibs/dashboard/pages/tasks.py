@@ -1,7 +1,5 @@
 """The tasks in a range of time: their share of all run time, their durations and failures, and pausing them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The live workers, with their executors and running jobs."""
 
-from __future__ import annotations
-
 from dibs.dashboard.page import PageSpec, Query, Shown
 from dibs.dashboard.source import DataSource
 from dibs.ledger.slots import busy, per_executor

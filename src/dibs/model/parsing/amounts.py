@@ -3,8 +3,6 @@
 Every flag and every field of the dashboard uses these parsers. The caller checks its own bounds.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from fractions import Fraction

@@ -5,8 +5,6 @@
 A zone of None is the system's, which follows `TZ`.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 from typing import NamedTuple
 

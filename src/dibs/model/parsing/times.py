@@ -3,8 +3,6 @@
 The result says only what was typed. `dibs.model.parsing.ranges` decides which day a bare `02:00` means.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import re
 from contextlib import suppress

@@ -1,10 +1,9 @@
 """The names of time zones, such as CET: how dibs prints them, and which offsets a typed one can mean."""
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 from collections.abc import Iterable
+lazy import zoneinfo
 
 #: Each of these has several offsets in the time zone database.
 AMBIGUOUS_NAMES = frozenset({"CDT", "CST", "IST", "PST"})
@@ -24,8 +23,6 @@ def find_offsets(name: str, year: int, zone: dt.tzinfo | None) -> list[dt.timezo
 
 @functools.lru_cache(1)
 def _all_offsets(year: int) -> dict[str, set[dt.timedelta]]:
-    import zoneinfo  # noqa: PLC0415 -- keeps `import dibs` light
-
     return _offsets_in(map(zoneinfo.ZoneInfo, zoneinfo.available_timezones()), year)
 
 

@@ -3,8 +3,6 @@
 It reads only the names of attributes, because reading one may run a query. They only choose a text.
 """
 
-from __future__ import annotations
-
 import enum
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """JSON decoders for annotations, also for those that msgspec does not know."""
 
-from __future__ import annotations
-
 import types
 import typing
 from collections.abc import Container, Iterable, Reversible, Sized

@@ -3,8 +3,6 @@
 `dibs.secret` has the public class, and `dibs.model.keyring` the keys.
 """
 
-from __future__ import annotations
-
 import re
 import typing
 from typing import Any, Self

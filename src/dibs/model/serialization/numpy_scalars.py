@@ -1,7 +1,5 @@
 """NumPy's scalars as Python's, and back. It never imports NumPy: a program that has such a value has done so."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -4,8 +4,6 @@ msgspec writes bytes in base64, but each class of pydantic has its own encoding,
 that is not an encoding or a decoding is the work of a validator, and is not reported. No text shows a value.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections import Counter, deque

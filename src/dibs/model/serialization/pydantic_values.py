@@ -3,8 +3,6 @@
 pydantic is never imported first: a program that has such a value has imported it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import math
@@ -17,10 +15,17 @@ from contextlib import suppress
 from typing import Any, get_args
 
 import msgspec
+lazy from pydantic import TypeAdapter
 
 from dibs.model.serialization.conversions import refuse_value
 from dibs.model.serialization.encrypted import is_secret
 from dibs.model.values import Value
+lazy from dibs.model.serialization.pydantic_bytes import (
+    USE_BASE64,
+    advise_on_invalid,
+    describe_unwritable,
+    find_bytes,
+)
 
 _CONTAINERS = (dict, list, tuple, set, frozenset, deque)
 _JSON_SCALARS = (str, int, float, bool)
@@ -54,8 +59,6 @@ def make_adapter(hint: Any) -> Any:
 
     The tuple lets a dataclass get the configuration, with which bytes are base64 as everywhere in dibs.
     """
-    from pydantic import TypeAdapter  # noqa: PLC0415 -- optional
-
     one: Any = types.GenericAlias(tuple, (hint,))
     return TypeAdapter(one, config={"ser_json_bytes": "base64", "val_json_bytes": "base64"})
 
@@ -105,8 +108,6 @@ def write_model(model: Any, *, is_exact: bool) -> Any:
 
 
 def _describe_unreadable(model: Any, error: Any) -> str:
-    from dibs.model.serialization.pydantic_bytes import advise_on_invalid  # noqa: PLC0415 -- only errors need it
-
     problem = f"it cannot be read back: {describe_invalid(error, type(model))}"
     if any(each["input"] == _STARS for each in error.errors()):
         return f"{problem}. That field is a secret, which pydantic does not write. {_REVEAL_FIELD}"
@@ -117,8 +118,6 @@ def _dump(model: Any, **options: bool) -> Any:
     try:
         return model.model_dump(mode="json", **options)
     except ValueError as failure:  # includes pydantic's error for an unknown type, which names no field
-        from dibs.model.serialization.pydantic_bytes import describe_unwritable  # noqa: PLC0415 -- only errors need it
-
         if problem := describe_unwritable(model, failure):
             raise TypeError(problem) from None
         for name in getattr(type(model), "model_fields", ()):
@@ -150,8 +149,6 @@ def _find_change(model: Any, again: Any) -> str:
         elif may_be_bytes and isinstance(sent, bytes) and isinstance(read, str) and read.encode() != sent:
             return f"the bytes in {field} would arrive as encoded text. Annotate them as plain bytes, not in a union"
         elif sent != read and (sent is None or type(sent) in _JSON_SCALARS or type(read) not in _JSON_SCALARS):
-            from dibs.model.serialization.pydantic_bytes import USE_BASE64, find_bytes  # noqa: PLC0415 -- as above
-
             cause = USE_BASE64 if any(find_bytes(sent)) else f"In a union, the cause may be that {TAG_MEMBERS}"
             return (
                 f"the field {field} comes back from its JSON as another value. Its serializer must write what its "

@@ -1,13 +1,12 @@
 """Paths and IP addresses, which msgspec does not know. They travel as text, and an annotation restores them."""
 
-from __future__ import annotations
-
 import abc
 import os
 import sys
 import typing
 from contextlib import suppress
 from typing import Any, ClassVar
+lazy from pathlib import Path
 
 #: By name, because importing them is slow, and a program that has such a value has imported them already.
 _CLASSES = {
@@ -35,8 +34,6 @@ def parse(kind: Any, text: Any) -> Any:
     if not isinstance(text, str):
         raise TypeError(f"Expected `str`, got `{type(text).__name__}`")
     if (typing.get_origin(kind) or kind) is os.PathLike:
-        from pathlib import Path  # noqa: PLC0415 -- see `_CLASSES`
-
         return Path(text)
     if OneOf in kind.__mro__:
         for member in kind.members[:-1]:

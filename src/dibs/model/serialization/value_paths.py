@@ -1,10 +1,9 @@
 """The parts of a value, and their paths for messages, such as `order.lines[3]['price']`."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any
+lazy import dataclasses
 
 import msgspec
 
@@ -40,8 +39,6 @@ def field_names(kind: Any) -> tuple[str, ...] | None:
     if issubclass(kind, msgspec.Struct):
         return tuple(kind.__struct_fields__)
     if hasattr(kind, "__dataclass_fields__"):
-        import dataclasses  # noqa: PLC0415 -- already imported by the program that has a dataclass
-
         return tuple(field.name for field in dataclasses.fields(kind))
     if (fields := getattr(kind, "__attrs_attrs__", None)) is not None:
         return tuple(field.name for field in fields)

@@ -6,8 +6,6 @@
 Outside `acting`, the actor is the program that called `app.control`. A record that cannot be stored is a warning.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time
@@ -15,21 +13,20 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
+lazy import getpass
 
 from msgspec.structs import replace
 
+from dibs.brokers.contract import Broker, CancelAnswer
 from dibs.errors import BrokerError
 from dibs.ledger.audit import KEEP, AuditRecord, store_or_warn
 from dibs.model.message import now_ms
 from dibs.model.url import mask
 from dibs.operations.actions import impact
-from dibs.operations.search import Moment, check_limit, select_range
 from dibs.system.identity import host_name
-
-if TYPE_CHECKING:
-    from dibs.brokers.contract import Broker, CancelAnswer
-    from dibs.ledger.ledger import Ledger
+lazy from dibs.ledger.ledger import Ledger
+lazy from dibs.operations.search import Moment, check_limit, select_range
 
 Source = Literal["cli", "top", "dashboard", "code", "worker"]
 
@@ -207,8 +204,6 @@ def _merge(first: AuditRecord, second: AuditRecord) -> AuditRecord:
 
 def _process_user() -> str | None:
     try:
-        import getpass  # noqa: PLC0415 -- commands that record nothing do not need it
-
         return os.environ.get("SUDO_USER") or getpass.getuser()
     except KeyError, OSError, ImportError:  # a container may run under a number without a name
         return None

@@ -4,8 +4,6 @@ Finding and cancelling are two steps, so a tool can ask between. The jobs that w
 fail, snooze or become due in between. A later job is spared, even if it has the id of one of them.
 """
 
-from __future__ import annotations
-
 import functools
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Checks the steps that a replay must forget. A mistyped name would replay the jobs with their useless results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import closing
 

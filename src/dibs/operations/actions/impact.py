@@ -3,16 +3,11 @@
 Count before the action. The number is None if the broker cannot tell, which never prevents the action.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
-from typing import TYPE_CHECKING
 
 from dibs.errors import BrokerError, UsageError
-
-if TYPE_CHECKING:
-    from dibs.brokers.contract import Broker, PurgeState
-    from dibs.brokers.flows.contract import Change
+lazy from dibs.brokers.contract import Broker, PurgeState
+lazy from dibs.brokers.flows.contract import Change
 
 
 def of_jobs(broker: Broker, change: Change, ids: Collection[str]) -> int | None:

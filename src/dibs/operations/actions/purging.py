@@ -1,7 +1,5 @@
 """Deletes the waiting jobs of a queue, and records it."""
 
-from __future__ import annotations
-
 import functools
 from typing import Literal
 

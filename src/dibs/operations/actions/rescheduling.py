@@ -1,7 +1,5 @@
 """The part of `app.control` that changes when jobs start: paused tasks, and replays with a rate."""
 
-from __future__ import annotations
-
 import datetime as dt
 from collections.abc import Collection, Iterator
 

@@ -3,8 +3,6 @@
 A job whose delay has ended may still wait for a pause or a limit. `dibs.operations.reports.waits` finds those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, cast
 

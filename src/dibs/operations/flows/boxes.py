@@ -1,7 +1,5 @@
 """Groups the members of a flow into boxes, so that the size of its picture does not depend on their number."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

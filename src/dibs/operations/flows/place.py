@@ -1,7 +1,5 @@
 """A job's place in its flow, as the command line and the dashboard show it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads flows for `app.control`: their members from the broker, and the times and errors from the ledger."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

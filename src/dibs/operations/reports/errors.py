@@ -1,7 +1,5 @@
 """Finds the groups of errors for `app.control.errors`, with the release at which each began."""
 
-from __future__ import annotations
-
 import sys
 
 from msgspec.structs import replace

@@ -10,8 +10,6 @@ stalled, purged and moved jobs count as neither arrivals nor ends.
 A paused key or task changes only the text of a forecast, because programs match on its trend.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """Asks the worker of a running job for the job's stack, and waits for it in that worker's status."""
 
-from __future__ import annotations
-
 import time
 
 import msgspec

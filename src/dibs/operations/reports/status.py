@@ -4,8 +4,6 @@ A missing ledger, a standby, a RabbitMQ alarm and a user that only reads are not
 counted, and the snapshot says what is unknown, and why. Any other `BrokerError` is raised.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable
 
@@ -16,9 +14,9 @@ from dibs.brokers.faults import WorkersUnknown
 from dibs.client.state import App, state_of, view_of
 from dibs.errors import AccessRefused, BrokerBusy, LedgerUnavailable
 from dibs.ledger import slots
-from dibs.ledger.ledger import Ledger
 from dibs.ledger.snapshot import WorkerInfo
 from dibs.model.message import now_ms
+lazy from dibs.ledger.ledger import Ledger
 
 
 class LedgerUnread(Exception):

@@ -3,18 +3,16 @@
 A query that fails is not an error here, because the queues must still be shown. `unknown` has its cause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
 
 from dibs.brokers.contract import Broker, QueueInfo
-from dibs.brokers.gate import LimitInfo
 from dibs.errors import BrokerError, UsageError
 from dibs.model.keys import PRIVATE
 from dibs.operations.reports.status import LedgerUnread, StatusSnapshot, refresh_within
+lazy from dibs.brokers.gate import LimitInfo
 
 #: A wait of this many ms is reported although nothing else is stuck.
 _LONG_WAIT = 60_000

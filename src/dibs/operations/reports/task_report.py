@@ -1,7 +1,5 @@
 """Builds the result of `app.control.tasks` from the ledger's sums."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

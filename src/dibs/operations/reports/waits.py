@@ -1,7 +1,5 @@
 """Finds the pauses that hold jobs back, and the commands that end a wait."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Literal, NamedTuple

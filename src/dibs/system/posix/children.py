@@ -1,7 +1,5 @@
 """Child processes on Linux and macOS."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import resource

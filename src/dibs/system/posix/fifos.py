@@ -4,8 +4,6 @@ The owner of a FIFO holds it open for reading and writing, and may share it with
 reading only. The kernel tells the watcher when the last writer has ended, however it ended.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import stat

@@ -1,7 +1,5 @@
 """Files on Linux and macOS. See `dibs.system.files`."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """File locks through `flock`. See `dibs.system.locks`."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import sys

@@ -1,7 +1,5 @@
 """Waits through `poll`. `select.select` would fail for descriptors above 1023, which web servers reach."""
 
-from __future__ import annotations
-
 import os
 import select
 import sys

@@ -1,7 +1,5 @@
 """Signals on Linux and macOS."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The state that a job can change on Linux and macOS."""
 
-from __future__ import annotations
-
 import _posixsubprocess
 import os
 import signal

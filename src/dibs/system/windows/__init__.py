@@ -3,8 +3,6 @@
 Each module asserts the platform before it imports from dibs, so that type checkers skip it for other systems.
 """
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Child processes on Windows. A job object stands for a process group, and handles for descriptors."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -1,7 +1,5 @@
 """The mode of a Windows console."""
 
-from __future__ import annotations
-
 import ctypes
 import msvcrt
 import sys

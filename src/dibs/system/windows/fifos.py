@@ -3,8 +3,6 @@
 Any local program can send to that port, which causes only a needless wake-up. See `dibs.system.fifos`.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

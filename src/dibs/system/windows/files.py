@@ -1,7 +1,5 @@
 """Files on Windows, where an open file cannot be removed unless every opener allowed that."""
 
-from __future__ import annotations
-
 import msvcrt
 import os
 import sys

@@ -1,7 +1,5 @@
 """File locks on Windows. See `dibs.system.locks`."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import msvcrt

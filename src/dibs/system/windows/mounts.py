@@ -1,7 +1,5 @@
 """Recognises the drives of other machines on Windows. See `dibs.system.mounts`."""
 
-from __future__ import annotations
-
 import sys
 from ctypes.wintypes import LPCWSTR, UINT
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The pipe of permits on Windows. Its ends are handles, in the mode in which no call waits."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Wakes a wait on Windows, where `select` takes only sockets. See `dibs.system.polling`."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import suppress

@@ -4,8 +4,6 @@ Between processes, a named event stands for a signal. A thread of the receiver w
 on the main thread. That interrupts Python code and `time.sleep`, but no other blocking call.
 """
 
-from __future__ import annotations
-
 import _thread
 import ctypes
 import functools

@@ -1,7 +1,5 @@
 """The state that a job can change on Windows, which has neither interval timers nor signal masks."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

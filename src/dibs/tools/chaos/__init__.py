@@ -5,8 +5,6 @@ Begin with `scenario.py`. It runs the `plan.py`, collects the events in `account
 These modules can be imported only on Linux.
 """
 
-from __future__ import annotations
-
 import sys
 
 from dibs.errors import UsageError

@@ -1,7 +1,5 @@
 """Collects the recorded events of each job as they arrive. It uses no process and no broker."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Checks that no job with a checkpoint skips an item, and counts the runs that continued. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 

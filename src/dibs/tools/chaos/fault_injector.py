@@ -1,7 +1,5 @@
 """Injects the planned faults into live processes, and records which processes it hit and when."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Plays the operator of `dibs chaos --flows`: it replays and drops dead letters, and cancels stuck jobs."""
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The random flows of `dibs chaos --flows`, and the ids of their jobs. No I/O."""
 
-from __future__ import annotations
-
 import random
 from typing import Literal, get_args
 

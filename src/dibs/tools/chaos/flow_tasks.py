@@ -1,7 +1,5 @@
 """Adds the tasks of `dibs chaos --flows` to both apps. Other runs' workers do not load them."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Checks flows. The graphs come from the plan and the times and arguments from the tasks, never from the broker."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence

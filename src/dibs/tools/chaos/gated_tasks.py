@@ -1,7 +1,5 @@
 """Adds the unique and limited tasks of `dibs chaos --limits` to both apps. Other runs' workers do not load them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

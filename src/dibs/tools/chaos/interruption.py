@@ -1,7 +1,5 @@
 """Handles interruption. The first signal takes effect at the next safe point, and a second one immediately."""
 
-from __future__ import annotations
-
 import signal
 from types import FrameType
 

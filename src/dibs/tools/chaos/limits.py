@@ -1,7 +1,5 @@
 """Checks limits and unique jobs. The keys come from the plan and the times from the tasks, never from the broker."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Checks that no job with `on_crash="bury"` is repeated, or buried without having started. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 

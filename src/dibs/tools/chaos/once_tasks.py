@@ -1,7 +1,5 @@
 """Adds the tasks with `on_crash="bury"` to both apps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -3,8 +3,6 @@
 The seed does not determine how the processes interleave, so a kill may hit different work in two runs.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -3,8 +3,6 @@
 An empty queue does not show that: a key that has lost one of its two places still runs all its jobs.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Runs the workers, of every kind, and the producers. Each process is restarted when it is gone."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -4,8 +4,6 @@ The event `told` is written after `enqueue` returns, so it proves that the job w
 the job in doubt: it may or may not run. A restarted producer continues after its predecessor's last enqueue.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os

@@ -1,7 +1,5 @@
 """Measures how long jobs that a kill interrupted waited for their next start. No I/O."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterator, Sequence

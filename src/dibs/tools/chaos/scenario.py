@@ -1,7 +1,5 @@
 """One run of `dibs chaos`: the start, the faults, the wait until every job is accounted for, and the report."""
 
-from __future__ import annotations
-
 import logging
 import shutil
 import sys

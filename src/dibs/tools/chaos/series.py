@@ -5,8 +5,6 @@ rate held. A grant is therefore only known to lie in a window: after the job's e
 it had to wait for, and before the recorded start. A rate is broken only if whole windows lie too close together.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Adds the tasks with rates, costs, fair turns, order and debouncing to the apps of `dibs chaos --limits`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

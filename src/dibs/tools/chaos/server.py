@@ -1,7 +1,5 @@
 """Kills and starts the broker's server with the user's commands."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable

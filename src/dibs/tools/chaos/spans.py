@@ -1,7 +1,5 @@
 """The interval in which a recorded run certainly held its keys. No I/O."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple

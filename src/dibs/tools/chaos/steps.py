@@ -1,7 +1,5 @@
 """Checks that no job calls a step again after it has returned, and counts the results that were reused. No I/O."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 A reader starts with its job's first run, and continues as a new one after every few chunks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Mapping

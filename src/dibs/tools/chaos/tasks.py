@@ -1,7 +1,5 @@
 """The apps that the workers run. Their tasks record each run, and fail or crash as planned."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import os

@@ -4,8 +4,6 @@ Their jobs wait in a queue that no worker consumes and are counted after the fau
 was enqueued twice, and is not a redelivery.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter

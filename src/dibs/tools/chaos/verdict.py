@@ -1,7 +1,5 @@
 """Builds the report, which compares each job's fate with its producer's confirmation. No I/O."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """The demo's workers: ordinary `dibs worker` commands, each with its own process tree."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

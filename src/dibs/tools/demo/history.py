@@ -1,7 +1,5 @@
 """The history of a demo as one value, and the figures derived from it. It uses no process and no broker."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """The script of `dibs demo`: which jobs are enqueued, which worker is killed and when, and what is shown."""
 
-from __future__ import annotations
-
 import logging
 import signal
 import sys

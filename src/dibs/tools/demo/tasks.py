@@ -1,7 +1,5 @@
 """The demo's app: tasks that sleep for a given time, and record their start and their end."""
 
-from __future__ import annotations
-
 import time
 
 from dibs.app import Dibs

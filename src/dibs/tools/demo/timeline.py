@@ -1,7 +1,5 @@
 """Draws a history as coloured text, to scale: a row per worker, and a block per run. No I/O."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dibs.tools.demo.history import DemoHistory, DemoRun

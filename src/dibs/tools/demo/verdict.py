@@ -1,7 +1,5 @@
 """Builds the table below the timeline, which shows whether every guarantee held. No I/O."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dibs.system.fifos import REPORTS_DEATHS

@@ -1,7 +1,5 @@
 """Findings about waiting jobs: they have no consumer, their task is unknown, or they are stuck or missing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dibs.brokers.contract import QueueInfo

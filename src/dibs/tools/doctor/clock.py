@@ -1,7 +1,5 @@
 """Findings about the clocks of this machine, the workers and the server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dibs.tools.doctor.finding import Finding

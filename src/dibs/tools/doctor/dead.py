@@ -1,7 +1,5 @@
 """Findings about failing jobs: dead letters, and jobs that crash their executors."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Runs all checks, and collects their findings."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from dibs.tools.doctor import (

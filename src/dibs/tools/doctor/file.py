@@ -1,7 +1,5 @@
 """Findings about an SQLite database, its side files and its file system."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dibs.model.diagnostics import FileDiagnostics, SqliteDiagnostics

@@ -1,7 +1,5 @@
 """A finding: what is wrong, why it matters, and how to fix it."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

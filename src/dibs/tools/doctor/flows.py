@@ -1,7 +1,5 @@
 """Findings about flows that stand still."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dibs.tools.doctor.finding import Finding, count

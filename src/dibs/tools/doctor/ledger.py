@@ -1,7 +1,5 @@
 """Findings about the ledger, and about queries that failed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dibs.model.diagnostics import Difference, RabbitDiagnostics

@@ -1,7 +1,5 @@
 """Findings about unique and limited jobs. `dibs limits` and the dashboard show them too."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 

@@ -4,8 +4,6 @@ RabbitMQ drops jobs for a policy and can hold delayed ones back without any noti
 messages, so the check compares counts. In doubt it counts too few missing jobs.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Findings about a PostgreSQL server, and about dibs' schema and rights there."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """Findings about the permissions that a RabbitMQ user lacks, with the command that grants them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

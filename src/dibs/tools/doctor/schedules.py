@@ -1,7 +1,5 @@
 """Findings about schedules. One finding covers many schedules, because there can be thousands."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Findings about a RabbitMQ server: its version, alarms and policies."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Findings about tasks whose limits can hinder each other. They follow from the app's declarations alone."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import combinations, permutations
 

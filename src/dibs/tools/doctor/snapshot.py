@@ -1,10 +1,8 @@
 """Gathers the data for all checks once. This changes nothing, and takes at most a few seconds."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import msgspec
 
@@ -28,9 +26,7 @@ from dibs.schedules.records import Definition, Record
 from dibs.text.commands import command
 from dibs.tools.doctor.overdue import MissingJobs, find_overdue, waits_since
 from dibs.worker.other_apps import OtherApp
-
-if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.broker import RabbitBroker
+lazy from dibs.brokers.rabbitmq.broker import RabbitBroker
 
 #: The most jobs of each kind that are read, newest first.
 MOST_JOBS = 1000

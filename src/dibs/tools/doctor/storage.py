@@ -1,7 +1,5 @@
 """The finding about a database that answers, but refuses jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dibs.tools.doctor.finding import Finding

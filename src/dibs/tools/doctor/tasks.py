@@ -1,7 +1,5 @@
 """Findings about the app's code: the annotations of its tasks, and tasks of a second app."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dibs.tools.doctor.finding import Finding

@@ -1,7 +1,5 @@
 """Findings about RabbitMQ's topology: queues that were declared differently, and missing delay levels."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dibs.model.diagnostics import Difference, RabbitDiagnostics

@@ -1,7 +1,5 @@
 """Findings about the workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 

@@ -6,8 +6,6 @@ The logs do not depend on any broker, so they are evidence for or against one. T
 monotonic clock, which all processes share.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from functools import cached_property

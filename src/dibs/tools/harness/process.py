@@ -1,7 +1,5 @@
 """A process that is started to be killed: a Python module that runs in its own session, with its output in a file."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

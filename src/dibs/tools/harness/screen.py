@@ -1,7 +1,5 @@
 """Output to a terminal or another stream: lines, an overwritten status line, colours, and the table of a verdict."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Sequence

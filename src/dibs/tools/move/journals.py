@@ -1,7 +1,5 @@
 """Reads the journals that move with their jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace

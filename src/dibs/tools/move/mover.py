@@ -4,8 +4,6 @@ The mover holds one batch at a time. If it is killed, that batch is doubtful, an
 of its jobs arrived. A job that the target cannot confirm is reported and then sent again.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """The progress of a move: counts by queue and state, and the ids of the jobs that must be reported."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any

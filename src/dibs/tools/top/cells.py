@@ -1,7 +1,5 @@
 """Measures text in terminal columns, and truncates or pads it to fit."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Renders a view as lines of text. It does no I/O, so it can be tested without a terminal."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Sequence
 

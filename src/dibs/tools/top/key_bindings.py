@@ -1,7 +1,5 @@
 """Key bindings: maps a state and a key to the next state and an optional operation. It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace

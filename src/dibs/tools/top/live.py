@@ -1,7 +1,5 @@
 """The live screen: draws the poller's snapshots, and handles key presses."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Builds the rows of each pane for a given width."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

@@ -3,8 +3,6 @@
 One thread does both, so the next poll shows the operation's effect. The screen never waits for it.
 """
 
-from __future__ import annotations
-
 import queue
 import threading
 import time

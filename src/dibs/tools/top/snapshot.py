@@ -1,7 +1,5 @@
 """The data of `dibs top`: the status snapshot with failures and search results, and rates between snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec

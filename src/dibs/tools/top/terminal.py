@@ -1,7 +1,5 @@
 """Draws on the terminal line by line and reads single keys. The terminal is restored on every exit."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import re

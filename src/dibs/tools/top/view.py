@@ -1,7 +1,5 @@
 """The content of the screen as values: the latest snapshot, the state of the interface, and any error."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal
 

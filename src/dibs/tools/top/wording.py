@@ -1,7 +1,5 @@
 """Formats numbers and times for narrow columns. Times are ms since 1970, and durations are ms."""
 
-from __future__ import annotations
-
 import time
 
 from dibs.ledger.job_info import Progress

@@ -1,7 +1,5 @@
 """The core of an executor: the imported app, its hooks, and the connection to the supervisor."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sys
@@ -58,6 +56,7 @@ from dibs.worker.frames import (
     TimerStarted,
 )
 from dibs.worker.other_apps import advise_unknown, find_other_apps
+lazy from dibs.execution.async_as_sync import as_sync
 
 _GREEN_THREADS = (
     "A library such as eventlet has replaced Python's threads, so all slots but one would hang. "
@@ -237,8 +236,6 @@ class Executor:
                 self.link.poll()
             begun = wait.instead or begun
         if isinstance(begun, Call) and begun.is_async:  # `find_task` has loaded the app's first coroutine function
-            from dibs.execution.async_as_sync import as_sync  # noqa: PLC0415 -- asyncio costs 10 MB
-
             return as_sync(begun)
         return begun
 

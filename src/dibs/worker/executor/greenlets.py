@@ -1,7 +1,5 @@
 """Support for apps that patch the standard library with gevent. This module never imports gevent."""
 
-from __future__ import annotations
-
 import sys
 from _thread import start_new_thread
 from queue import SimpleQueue

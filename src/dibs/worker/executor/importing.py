@@ -1,7 +1,5 @@
 """Imports the app in an executor, and pins the location of its database."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

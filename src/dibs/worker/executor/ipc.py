@@ -9,8 +9,6 @@ A permit is written before its frame, so a thread that waits only for frames wak
 the two woke it, it would wait on the same processor until the supervisor became idle.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import socket

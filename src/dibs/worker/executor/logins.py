@@ -3,8 +3,6 @@
 It has a thread and a socket of its own, because a login may be needed while every slot runs a job.
 """
 
-from __future__ import annotations
-
 import socket
 from _thread import start_new_thread  # bound before gevent can patch it
 from contextlib import suppress

@@ -3,12 +3,11 @@
 A library is a part of Python, or an installed distribution that has none of the app's tasks.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import sys
 from pathlib import Path
+lazy from importlib.metadata import packages_distributions
 
 from dibs.app import Dibs
 
@@ -48,8 +47,6 @@ def _find_siblings(packages: frozenset[str]) -> frozenset[str]:
     """Return all packages of the distributions that have these."""
     if not packages:
         return packages
-    from importlib.metadata import packages_distributions  # noqa: PLC0415 -- slow import
-
     distributions = packages_distributions()
     own = {name for package in packages for name in distributions.get(package, ())}
     return frozenset(package for package, names in distributions.items() if own.intersection(names))

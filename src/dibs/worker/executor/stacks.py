@@ -1,7 +1,5 @@
 """Reports the stack of each run of an executor. It reads code objects and line numbers, never variables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from types import FrameType
 from typing import Any

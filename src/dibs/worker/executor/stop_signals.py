@@ -3,8 +3,6 @@
 Unlike SIG_IGN, a handler is not inherited by programs that a task starts. A task's forked children reset it.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 import time

@@ -1,7 +1,5 @@
 """Finds a decorator above a task or a consumer. A job calls the registered function, and would skip it."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from types import FunctionType

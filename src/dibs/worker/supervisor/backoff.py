@@ -1,7 +1,5 @@
 """An exponential backoff for an operation that keeps failing."""
 
-from __future__ import annotations
-
 import time
 
 from dibs.model.backoff import Backoff

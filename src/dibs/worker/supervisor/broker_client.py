@@ -1,14 +1,11 @@
 """The supervisor's use of the broker: receives jobs, stores outcomes, and backs off while the broker fails."""
 
-from __future__ import annotations
-
 import logging
 import selectors
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -42,10 +39,8 @@ from dibs.worker.supervisor.features.scheduling import Scheduling
 from dibs.worker.supervisor.monitoring.outcome_sender import OutcomeSender
 from dibs.worker.supervisor.monitoring.worker_log import ids, report
 from dibs.worker.supervisor.silent_workers import SilentWorkers
-
-if TYPE_CHECKING:
-    from dibs.metrics.tally import OutcomeCounters
-    from dibs.worker.supervisor.features.dead_pruner import DeadPruner
+lazy from dibs.metrics.tally import OutcomeCounters
+lazy from dibs.worker.supervisor.features.dead_pruner import DeadPruner
 
 log = logging.getLogger("dibs.worker")
 
@@ -140,8 +135,6 @@ class BrokerClient:
         self.reconciling = Reconciling(self._consumer.reconcile(registration), registration, ready)
         self._limit_guard = LimitGuard(ready.gating)
         if ready.keep_dead is not None:
-            from dibs.worker.supervisor.features.dead_pruner import DeadPruner  # noqa: PLC0415 -- most apps do not need it
-
             own = connect(address, namespace=ready.namespace, may_declare=ready.may_declare, may_create=False)
             self._pruner = DeadPruner(own, self.queues, ready.keep_dead, is_burst=options.is_burst)
 

@@ -4,8 +4,6 @@ An unstarted job ends at once, and a running job is interrupted in its executor.
 that ignore the interrupt.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """Chooses a worker's queues from an executor's description of the app, and starts consuming them."""
 
-from __future__ import annotations
-
 import logging
 import os
 from contextlib import closing, suppress

@@ -11,8 +11,6 @@ The broker requeues a dead worker's jobs, and `judge_return` sees them at their 
 `brokers/sqlite/consumer/recovery.py` and `brokers/postgres/consumer/recovery.py`. On RabbitMQ, the server does it.
 """
 
-from __future__ import annotations
-
 import random
 from typing import NamedTuple
 

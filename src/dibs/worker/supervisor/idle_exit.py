@@ -1,7 +1,5 @@
 """`--max-idle`: decides when a worker has been without a job for long enough."""
 
-from __future__ import annotations
-
 import math
 import time
 

@@ -3,8 +3,6 @@
 `executor/logins.py` is the other side.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import threading

@@ -6,8 +6,6 @@ never exceeds what the executor finishes in `AHEAD` seconds at its recent speed,
 Large jobs narrow it further.
 """
 
-from __future__ import annotations
-
 from dibs.brokers.contract import PREFETCH_BYTES
 from dibs.brokers.url import scheme_of
 

@@ -1,7 +1,5 @@
 """`--reload`: restarts a worker when the code changes. For development."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -1,7 +1,5 @@
 """A worker's graceful shutdown."""
 
-from __future__ import annotations
-
 import logging
 import time
 

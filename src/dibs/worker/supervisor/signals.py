@@ -1,7 +1,5 @@
 """Turns signals into events that a selector can wait for."""
 
-from __future__ import annotations
-
 import io
 import signal
 import time

@@ -4,8 +4,6 @@ After a restart of PostgreSQL, or behind a pooler, a new worker needs a lease to
 reconnecting. Otherwise a series of short-lived workers would never recover its jobs.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Collection

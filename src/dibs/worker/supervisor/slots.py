@@ -1,7 +1,5 @@
 """Decides which executor runs which delivery, and which executors are needed. It uses no broker and no process."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

@@ -5,8 +5,6 @@ it. In each turn it waits for events, stores outcomes, receives jobs for the fre
 follow a job's life. The starts and deaths of executors come after them, and then the shutdown.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import math
@@ -16,7 +14,6 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
-from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import astuple
@@ -80,9 +77,8 @@ from dibs.worker.supervisor.shutdown import STOP_TIMEOUT, Shutdown, end_executor
 from dibs.worker.supervisor.signals import Signals, Stopped
 from dibs.worker.supervisor.slots import Slots
 from dibs.worker.supervisor.watchdog import Watchdog
-
-if TYPE_CHECKING:
-    from dibs.worker.supervisor.monitoring.health import Health
+lazy from dibs.worker.supervisor.monitoring import probes
+lazy from dibs.worker.supervisor.monitoring.health import Health
 
 log = logging.getLogger("dibs.worker")
 
@@ -165,9 +161,7 @@ class Supervisor:
         self._serving: AbstractContextManager[None] = nullcontext()
         self._listening = ExitStack()
         if options.metrics:
-            from dibs.worker.supervisor.monitoring import health, probes  # noqa: PLC0415 -- takes 4 MB
-
-            self._health = health.Health(self._client, self._snapshots, self._shutdown)
+            self._health = Health(self._client, self._snapshots, self._shutdown)
             self._serving = probes.serving(options.metrics, self._health)
 
     def run(self) -> None:

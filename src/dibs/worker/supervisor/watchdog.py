@@ -1,7 +1,5 @@
 """Kills executors that ignore a time limit or a cancellation, or in which a run's leftovers do not end."""
 
-from __future__ import annotations
-
 import logging
 import time
 

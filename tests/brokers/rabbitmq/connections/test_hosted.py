@@ -1,7 +1,5 @@
 """A server with a hosted plan's limits: on consumers per channel, on message size, and on queues and channels."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The index of RabbitMQ's ledger: what entries make of it, in whatever order, and files that can't be used."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import sqlite3

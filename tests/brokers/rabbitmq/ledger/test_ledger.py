@@ -1,7 +1,5 @@
 """Writing RabbitMQ's ledger: what stands in it, what it costs, and that it never stands in the way of a job."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

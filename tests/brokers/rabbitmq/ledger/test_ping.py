@@ -1,7 +1,5 @@
 """The ping of RabbitMQ's workers: for whom it waits, and for whom not."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

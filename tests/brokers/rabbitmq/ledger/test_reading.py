@@ -1,7 +1,5 @@
 """Reading RabbitMQ's ledger: readers that are killed, stopped or two, and streams that change under them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

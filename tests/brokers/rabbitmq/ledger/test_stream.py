@@ -1,7 +1,5 @@
 """Reading streams: all of them, from anywhere, to the end that they have when asked, on each release."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import secrets

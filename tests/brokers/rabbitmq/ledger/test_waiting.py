@@ -1,7 +1,5 @@
 """Waiting for jobs on RabbitMQ: told by the reply queue, or found in the stream, whatever happened before."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import threading

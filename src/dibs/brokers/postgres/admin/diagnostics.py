@@ -1,7 +1,5 @@
 """Collects a PostgreSQL server's diagnostics for `dibs doctor`. It creates nothing, and needs no special right."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing, suppress
 

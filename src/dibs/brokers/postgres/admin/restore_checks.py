@@ -4,8 +4,6 @@ The installer adds missing objects by their names. These defects are inside obje
 """
 # ruff: noqa: S608 -- built from constants and quoted names
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A job that is rolled back leaves dead rows until the next vacuum, so the test jo
 on a full disk. A temporary file tests the disk instead: it leaves nothing, and needs no right to write.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from dibs.brokers.postgres.admin import restore_checks
@@ -14,6 +12,7 @@ from dibs.brokers.postgres.errors import Refused
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.postgres.session import PostgresSession
 from dibs.brokers.sql.admin.storage_check import try_jobs
+from dibs.brokers.sql.transitions import Transaction
 from dibs.errors import AccessRefused, StoreUnusable
 from dibs.text.commands import command
 
@@ -52,7 +51,7 @@ def run(session: PostgresSession, database: Database) -> None:
         raise AccessRefused(f"The role of {database.location} may not enqueue.")
     try:
         with session.write():  # its commit waits for the disk, and for a synchronous standby
-            try_jobs(session, [b""])
+            try_jobs(connection, Transaction(connection, session.jobs).enqueue, [b""])
     except AccessRefused as error:
         raise StoreUnusable(str(error)) from error
     except Refused as error:

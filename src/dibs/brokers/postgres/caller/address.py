@@ -3,8 +3,6 @@
 Different addresses prove nothing: a database can have several names, and a pooler in front of it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

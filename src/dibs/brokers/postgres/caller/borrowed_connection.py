@@ -6,8 +6,6 @@ After an error or an interruption at any line, `give_back` restores the transact
 PostgreSQL would answer the application's COMMIT with a silent rollback. So a call's own timeout ends only the reads.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import AbstractContextManager, suppress
 from typing import Any

@@ -4,8 +4,6 @@ The transaction sends a notification, which the server delivers only if it commi
 rolled back. Nothing is stored in the database.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ It knows psycopg 3, psycopg2, asyncpg, SQLAlchemy and Django by their attributes
 errors of a connection leave unchanged, because the application's retry loops and pools act on them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from functools import partial

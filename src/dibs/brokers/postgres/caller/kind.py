@@ -1,7 +1,5 @@
 """Recognises an application's connection to PostgreSQL. It imports no driver, so it works without the extra."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dibs.process.lending import Lent

@@ -4,8 +4,6 @@ After a `BrokerError`, the transaction can continue, so callers may suppress one
 own error, which dibs never catches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any

@@ -7,8 +7,6 @@ Each login is checked once, by queries that cannot fail, so the statement aborts
 schema has changed since then.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ At first each call waits for the server, so it behaves as on the other engines. 
 waits, and the thread claims jobs for the room that the last `receive` left.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

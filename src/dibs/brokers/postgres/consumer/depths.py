@@ -5,8 +5,6 @@ which jobs and heartbeats go on. Each count first updates the lists of queues.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Generator, Iterator
 

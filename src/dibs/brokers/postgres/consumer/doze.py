@@ -8,8 +8,6 @@ notification. A worker without a flag may have jobs, so its watchers take their 
 when awake. A doze therefore does not delay the recovery of a job.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import suppress

@@ -8,8 +8,6 @@ In a backlog the claims go ahead, in a transaction of their own, and `collect_if
 The row locks of a claim and of such outcomes end with their round trip, so a frozen worker blocks no other.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterable, Iterator, Sequence

@@ -7,8 +7,6 @@
 reconnects.
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Callable, Sequence

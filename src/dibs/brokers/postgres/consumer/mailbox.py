@@ -4,8 +4,6 @@ The caller posts requests, and the thread collects them in one batch per turn. A
 caller, and leaves when the caller settles it.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -4,8 +4,6 @@ A queue becomes quiet when polls find nothing ready or parked in it. Whatever ma
 stores its transaction's id, so the watch finds what a bookmark would find, with or without notifications.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Iterable, Sequence

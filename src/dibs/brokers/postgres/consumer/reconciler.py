@@ -1,7 +1,5 @@
 """`Reconciler` for PostgreSQL. The consumer's thread runs the shared one, and this passes its batches on."""
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Sequence

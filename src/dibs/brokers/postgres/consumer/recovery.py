@@ -11,8 +11,6 @@
    lock does not shorten that, because the worker may not know that its connection has ended.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

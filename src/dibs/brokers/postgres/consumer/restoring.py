@@ -4,8 +4,6 @@ Those ids may lie far in this server's future. New jobs would then overtake the 
 read all delayed and parked ones as if they had just arrived. No other visible row has an id beyond the snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from dibs.brokers.postgres.libpq.connection import PostgresConnection

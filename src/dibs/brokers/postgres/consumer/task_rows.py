@@ -10,8 +10,6 @@ also part of a *profile*, which workers with the same code share: the limits of 
 The rows outlive their workers, because a trigger must also work while none runs.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import logging

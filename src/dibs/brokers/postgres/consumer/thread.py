@@ -5,8 +5,6 @@ thread keeps the outcomes, connects again and compares: a job that the server sa
 and a job that it no longer holds is lost. A worker that was taken for dead joins again under a new id.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -1,8 +1,6 @@
 """One connection of a worker, with its lease, wake-ups and maintenance. A new connection needs a new session."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter

@@ -7,8 +7,6 @@ An integer has the type that it would have as a literal, and the server infers t
 have their schema, so no statement needs a `search_path`.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import operator

@@ -1,7 +1,5 @@
 """Turns the hosts of a URL into the addresses to try, in their order. A name server that hangs gets a timeout."""
 
-from __future__ import annotations
-
 import functools
 import ipaddress
 import math

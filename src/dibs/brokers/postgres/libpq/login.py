@@ -4,8 +4,6 @@ The server's SQLSTATE decides the error, because its words may be translated. li
 so their own words decide, without the names that the user has chosen.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import os

@@ -4,8 +4,6 @@ Each module of this package has a dict `REPLACED` for one subject. It refers to 
 constant, and edits it only with `editing.swap`. So a missing name or part fails at import.
 """
 
-from __future__ import annotations
-
 import pkgutil
 from collections.abc import Mapping
 from importlib import import_module

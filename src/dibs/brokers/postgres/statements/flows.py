@@ -1,8 +1,6 @@
 """PostgreSQL's versions of the statements on flows: rows are written by the batch, and joins are lookups by key."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from dibs.brokers.flows import listing, statements
 from dibs.brokers.flows.statements import IDS, STEP_COLUMNS
 from dibs.brokers.postgres.editing import swap

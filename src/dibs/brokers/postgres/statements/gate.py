@@ -1,7 +1,5 @@
 """The gate's reads of jobs, and the scheduler's view of the workers."""
 
-from __future__ import annotations
-
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.sql import registrations
 from dibs.brokers.sql.consumer import pruner

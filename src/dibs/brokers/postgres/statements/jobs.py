@@ -4,8 +4,6 @@ They have only lookups by key. If the statistics date from empty tables, a join 
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.postgres.libpq.binding import ByColumns
 from dibs.brokers.sql import cancel_requests, queue_list, workers
@@ -60,7 +58,7 @@ _SEARCHES = queue_stats.UNCOUNTED, occupied.WITH_WAITING, occupied.WITH_DEAD
 
 
 def index_order(part: str) -> str:
-    """Return the order of the index that serves a range of `job_table.WAITING`."""
+    """Return the order of the index that serves a range of `states.WAITING`."""
     return "lane DESC, xid, seq" if part == f"state = {READY}" else "due, seq"
 
 

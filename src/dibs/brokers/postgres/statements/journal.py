@@ -1,8 +1,6 @@
 """PostgreSQL's versions of the statements on journals. They find each job by its keys, also without statistics."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from dibs.brokers.postgres.editing import swap
 from dibs.brokers.tables import journal
 from dibs.ledger.journal_pages import PAGE_BYTES

@@ -3,8 +3,6 @@
 A count of jobs reads one table's index, and joins only by key. No worker waits for a locked count of failures.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dibs.brokers.postgres.editing import swap

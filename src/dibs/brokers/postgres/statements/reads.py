@@ -1,8 +1,6 @@
 """PostgreSQL's versions of the read statements that depend on the layout of the tables, or on a lazy cursor."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import re
 
 from dibs.brokers.postgres.editing import swap

@@ -3,8 +3,6 @@
 Each scan starts at a bookmark from the previous read, so the dead rows of an old transaction do not slow it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any

@@ -5,8 +5,6 @@ statement that makes a job ready or delayed must set `xid`, or workers with a bo
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 import time
 import zlib
@@ -27,7 +25,6 @@ from dibs.brokers.sql.job_table import (
     MARK_FOR_MOVE,
     MOVING,
     RESCHEDULABLE,
-    WAITING,
     Cutoff,
     JobTable,
     Place,
@@ -39,7 +36,7 @@ from dibs.brokers.sql.retries_and_ends import Settlement
 from dibs.brokers.sql.workers import CLAIM_BITS, Receipt, receipts_of
 from dibs.brokers.tables.connection import Connection, Cursor
 from dibs.brokers.tables.ledger.queue_stats import Begun
-from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, PARKED, READY, RUNNING
+from dibs.brokers.tables.states import CANCELLED, DEAD, DONE, PARKED, READY, RUNNING, WAITING
 from dibs.ledger.job_info import PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
 from dibs.model.journal import in_batches

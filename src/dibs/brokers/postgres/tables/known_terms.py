@@ -1,8 +1,6 @@
 """Keeps the terms of the limits until they change. Each worker stores its own copy, which no claim should read."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import msgspec
 
 from dibs.brokers.sql.gate import limit_terms

@@ -1,7 +1,5 @@
 """The statements of strict order for PostgreSQL. `functions/order.sql` explains the locks."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from dibs.brokers.postgres.tables.gate_snapshot import GateSnapshots

@@ -3,8 +3,6 @@
 Only the holder of a key's lock changes its rate state. A statement on timers skips those that are being replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from dibs.brokers.postgres.tables.gate_snapshot import GateSnapshots

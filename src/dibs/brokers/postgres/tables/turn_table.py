@@ -1,7 +1,5 @@
 """The statements of fair turns for PostgreSQL, each with one round trip at most. See `functions/turns.sql`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from itertools import starmap
 

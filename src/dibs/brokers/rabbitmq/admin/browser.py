@@ -4,8 +4,6 @@ AMQP cannot peek, so a browser holds all that it reads unacknowledged. The prefe
 it adds a consumer for each window of messages. The caller chooses the windows and the channels.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

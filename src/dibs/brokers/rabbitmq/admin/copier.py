@@ -5,8 +5,6 @@ queue, and AMQP does not show policies. So each message is replaced by a copy, w
 original is acknowledged after the copy is confirmed: a crash in between duplicates one batch and loses nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Lists, replays and drops dead letters."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from functools import partial
 

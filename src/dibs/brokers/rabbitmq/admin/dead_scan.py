@@ -9,8 +9,6 @@ the server counts at its start. One round is not enough: the count can lag, and 
 priority overtake the others. So a scan ends when it has once emptied the queue, or else after `_ROUNDS`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -3,8 +3,6 @@
 Permissions are tested with requests that cannot succeed: the server checks permissions before arguments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

@@ -4,8 +4,6 @@ A request carries a login, so it goes only to the address that the user gave, or
 broker on a standard port. It follows no redirect and uses no proxy.
 """
 
-from __future__ import annotations
-
 import base64
 import email.utils
 import http.client

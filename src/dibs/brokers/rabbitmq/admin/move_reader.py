@@ -4,8 +4,6 @@ Messages that are not acknowledged return to the queue when the reader ends, eve
 order and their remaining delay.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection
 

@@ -3,8 +3,6 @@
 After jobs are confirmed, a ledger entry records their arrival as a receipt.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 It needs no marks: if a move is killed, the server requeues its messages and flags them as redelivered.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

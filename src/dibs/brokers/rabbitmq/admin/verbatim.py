@@ -1,7 +1,5 @@
 """The properties of a received message, byte for byte. Decoding and encoding them would change the headers' types."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from typing import Any

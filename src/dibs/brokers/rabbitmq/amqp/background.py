@@ -1,7 +1,5 @@
 """Background tasks on an I/O thread, and callbacks to it from other threads."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

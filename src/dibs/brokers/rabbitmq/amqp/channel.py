@@ -3,8 +3,6 @@
 If the channel closes before an answer arrives, the method raises the reason. pika itself would never call back.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ pika's codec raises on a NaN or an out-of-range timestamp, reads floats as integ
 here never fails.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import functools
 import struct

@@ -3,8 +3,6 @@
 This is the only module that uses pika's private attributes. Review it before you allow a newer pika.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

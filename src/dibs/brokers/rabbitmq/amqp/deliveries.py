@@ -1,7 +1,5 @@
 """Reads one channel's deliveries directly from its frames, in batches."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple

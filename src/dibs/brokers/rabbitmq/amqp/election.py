@@ -5,8 +5,6 @@ the leader's channel, so a former leader cannot publish on that channel, and the
 that were held. Both guarantees fail if a consumer is cancelled, so a candidate only ever closes its socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Hashable

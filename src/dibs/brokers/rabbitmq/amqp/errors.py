@@ -3,8 +3,6 @@
 The reply code decides. Where one code has several meanings, only the server's own words count, never a name.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 

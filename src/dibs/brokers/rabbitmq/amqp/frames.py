@@ -4,8 +4,6 @@ pika builds three objects per message and copies its buffer for each frame, whic
 second. All other frames reach pika unchanged.
 """
 
-from __future__ import annotations
-
 import struct
 
 from dibs.brokers.rabbitmq.amqp.codec import FRAME

@@ -4,8 +4,6 @@ The server does that two to three heartbeats after it has last heard the client.
 that it has: the server's own heartbeats can still arrive when a network fails in one direction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

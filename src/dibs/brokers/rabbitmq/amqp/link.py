@@ -3,8 +3,6 @@
 Only that thread may use the connection. Other threads pass work to it with `post` and `run`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

@@ -1,7 +1,5 @@
 """Builds pika's connection parameters from an address."""
 
-from __future__ import annotations
-
 import contextvars
 import copy
 import ssl

@@ -4,8 +4,6 @@ Python starts no thread while it finalizes. uWSGI's master gets one only when it
 Callers then run the loop themselves for as long as they wait for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

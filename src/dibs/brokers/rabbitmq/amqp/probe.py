@@ -4,8 +4,6 @@ If a queue's node is down, RabbitMQ leaves a declare unanswered for over a minut
 if it stays silent while the server answers other requests, so a slow network is not mistaken for a bad queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable

@@ -4,8 +4,6 @@ Use `Publisher` for a steady flow and `publish_confirmed` for one batch. Both wo
 thread, and never retry. Every publish is mandatory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Sequence

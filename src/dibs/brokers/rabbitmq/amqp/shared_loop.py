@@ -4,8 +4,6 @@ asyncio passes a context on to all tasks, timers and readers that begin in it. S
 as long as links call each other only through `AmqpLink` and `threadsafe_callback`, which switch the context.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ A caller only takes the answer of a request that began after its own call, so it
 Errors are not shared: if a caller fails or is cancelled, the next one makes the request itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -4,8 +4,6 @@ The server does not announce its size limit or an alarm. It closes or blocks the
 checks have their own channels.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from pika import exceptions

@@ -1,7 +1,5 @@
 """The settings and objects that the gate's connections share with their broker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

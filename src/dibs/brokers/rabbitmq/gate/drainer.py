@@ -3,8 +3,6 @@
 To the leader, a drainer is a worker whose jobs need no keys. If it dies, the jobs that it has not ended wait again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -3,8 +3,6 @@
 A message is split into parts, because an order with a job of the maximum size would exceed the server's limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

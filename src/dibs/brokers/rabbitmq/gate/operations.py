@@ -1,7 +1,5 @@
 """`Gate` for RabbitMQ, and the gate's part in counting, cancelling, purging and moving jobs."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import threading
@@ -9,7 +7,6 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -30,10 +27,9 @@ from dibs.model.message import Message, now_ms
 from dibs.model.selection import Selection
 from dibs.process.closing import close_with
 from dibs.process.threads import resolve
-
-if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
-    from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
+lazy from dibs.brokers.rabbitmq.gate.drainer import Drainer
+lazy from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader
+lazy from dibs.brokers.rabbitmq.ledger.ledger import RabbitLedger
 
 #: Seconds that counting waits for the leader, which does not answer while it takes over.
 _COUNT_TIMEOUT = 3.0
@@ -192,8 +188,6 @@ class RabbitGate:
         """Delete the due gated jobs of a queue, and return their number. For its flow, a member is cancelled."""
         if (leader := self.stand_by()) is None:
             return 0
-        from dibs.brokers.rabbitmq.gate.drainer import Drainer  # noqa: PLC0415 -- most apps never need it
-
         count = 0
         with (
             contextlib.closing(leader),
@@ -216,8 +210,6 @@ class RabbitGate:
             not self._is_in_use() and self._depth(self.context.names.gate_jobs) is None
         ):  # the control stream may have been deleted
             return None
-        from dibs.brokers.rabbitmq.gate.leader.leader import GateLeader  # noqa: PLC0415 -- most apps never need it
-
         self.context.producer().link.repeat(self.context.declare, self.context.timeout, "declaring the gate's queues")
         return GateLeader(self.context)
 

@@ -5,8 +5,6 @@ protocol must decode any other's `Report`, `Gone`, `PROBE`, and empty orders and
 tags and fields too. A field `owner` has the random name of the leader's term.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal, NamedTuple
 
 import msgspec

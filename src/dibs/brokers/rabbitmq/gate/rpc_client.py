@@ -1,7 +1,5 @@
 """Sends questions to the gate's leader, on a separate connection: an alarm blocks every connection that publishes."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 

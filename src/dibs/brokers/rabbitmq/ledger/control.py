@@ -3,8 +3,6 @@
 The last entry for a queue or task wins. A cancel never expires, because a delayed job may arrive over a year later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -8,8 +8,6 @@ Entries come in any order, as producers and workers write independently: a job's
 A reader must reach the same result in every order (see `history/`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import assert_never
 

@@ -3,8 +3,6 @@
 Entries are spread over several messages. An entry that is too large by itself loses its details, with a note.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Sequence
 

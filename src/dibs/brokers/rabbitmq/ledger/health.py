@@ -1,7 +1,5 @@
 """Reports that a part of a worker cannot start although the worker is connected: in the log, and in pings."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """RabbitMQ's ledger: past events come from a local index of the stream, and running jobs from the workers."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import threading
@@ -10,7 +8,7 @@ import weakref
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
@@ -47,11 +45,11 @@ from dibs.model.message import Message, now_ms
 from dibs.model.url import Address
 from dibs.process.closing import close_with
 from dibs.system.forks import PerProcess
-
-if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.ledger.index.follower import Follower
-    from dibs.ledger.releases import Release
-    from dibs.ledger.timing import Timing
+lazy from dibs.brokers.rabbitmq.ledger.index.follower import Follower
+lazy from dibs.brokers.rabbitmq.ledger.index.rows import DECODER
+lazy from dibs.brokers.tables.ledger import job_counts
+lazy from dibs.ledger.releases import Release
+lazy from dibs.ledger.timing import Timing
 
 #: A job's entry may still be in transit for this many ms after its id was generated.
 _LATE = 2000
@@ -341,8 +339,6 @@ class RabbitLedger(TableLedger):
         opened = self._opened.get()
         with opened.lock:
             if opened.follower is None:
-                from dibs.brokers.rabbitmq.ledger.index.follower import Follower  # noqa: PLC0415 -- slow to load
-
                 opened.follower = Follower(self._address, self._streams, timeout=self._timeout)
                 close_with(self, opened.follower)
             return opened.follower
@@ -439,8 +435,6 @@ def _find_oldest(
     connection: sqlite3.Connection, queues: Collection[str], running: Collection[str], *, with_parked: bool
 ) -> dict[str, tuple[str, int]]:
     """The index lists running jobs as ready, and keeps the time of a replay outside the job's row."""
-    from dibs.brokers.rabbitmq.ledger.index.rows import DECODER  # noqa: PLC0415 -- loaded with the index
-
     oldest = {}
     for queue in queues:
         times = ready_times(connection, queue, now=now_ms(), extra=len(running), with_parked=with_parked)
@@ -488,8 +482,6 @@ def _count(
     connection: Connection, selection: JobSelection, running: dict[str, tuple[Running, WorkerInfo]]
 ) -> JobCounts:
     """Count the running jobs apart, because the index has them as waiting and lacks their starts."""
-    from dibs.brokers.tables.ledger import job_counts  # noqa: PLC0415 -- only operators need it
-
     now = now_ms()
 
     def count(**changes: object) -> JobCounts:

@@ -3,8 +3,6 @@
 Short runs are not recorded, so there is no cost per job. Runs on the consumer's I/O thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 

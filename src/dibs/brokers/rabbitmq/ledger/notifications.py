@@ -3,8 +3,6 @@
 A process that misses an outcome finds it in the ledger. Runs on the producer's I/O thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

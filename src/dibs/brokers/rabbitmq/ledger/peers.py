@@ -5,8 +5,6 @@ come and go. If the server counts fewer workers than expected, each checks the n
 Nothing is stored: a death is not logged if no other worker runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ AMQP does not tell a caller how many workers received its request. So each worke
 and the server counts the consumers. A worker is counted before it can receive requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

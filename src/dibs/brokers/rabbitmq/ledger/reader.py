@@ -6,8 +6,6 @@ Early releases of RabbitMQ 3.10 keep about 5 kB for each reader of a stream unti
 and again must therefore keep its `StreamReader` or `StreamEnd`. `end_of` and `offset_at` open new readers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import struct

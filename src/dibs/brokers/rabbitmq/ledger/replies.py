@@ -4,8 +4,6 @@ The queue is declared when the process first waits, and later jobs name it in `r
 and those missed during an outage, are searched in the ledger stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

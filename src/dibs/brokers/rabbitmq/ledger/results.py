@@ -5,8 +5,6 @@ also keeps the results of later jobs, because a loop over jobs asks for those ne
 if the live one has kept the entries in question.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

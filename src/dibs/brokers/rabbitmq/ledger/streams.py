@@ -3,8 +3,6 @@
 Neither is bound to an exchange for jobs: the stream would satisfy `mandatory` for a job whose queue is gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -6,8 +6,6 @@ alarm, or after the ledger has stopped accepting records, it releases waiting ca
 the producer's I/O thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

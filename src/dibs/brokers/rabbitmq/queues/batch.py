@@ -1,7 +1,5 @@
 """A batch of messages that one caller publishes together, with the state of each."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A typical job is JSON and has no headers or optional fields. The bytes are ident
 other message these functions return None.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Addresses new, replayed and dropped members of flows to the log, where the gate's leader reads them."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections import defaultdict

@@ -4,8 +4,6 @@ The body of a message is a list of records, as `dibs.brokers.flows` encodes them
 none, so a message is a transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dibs.brokers.rabbitmq.amqp import codec

@@ -1,7 +1,5 @@
 """The header `dibs-gate`, with which a unique or limited job waits in the gate's queue instead of its own."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import time

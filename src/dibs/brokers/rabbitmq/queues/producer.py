@@ -4,8 +4,6 @@ A returned message is retried after its queue is declared, a refused one after a
 next channel.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

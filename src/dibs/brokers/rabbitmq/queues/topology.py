@@ -4,8 +4,6 @@ Each is declared once per connection. An existing queue is never changed or dele
 last of several commands on a channel waits for an answer: see `Channel.call`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

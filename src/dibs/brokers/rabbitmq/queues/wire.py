@@ -4,8 +4,6 @@ Any AMQP client can read the result, and any client's message can be decoded. Pr
 effect again in a republished message, such as `expiration` and `CC`, travel in `dibs-original`.
 """
 
-from __future__ import annotations
-
 import logging
 import operator
 import re

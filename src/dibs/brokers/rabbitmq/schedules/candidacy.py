@@ -1,7 +1,5 @@
 """Registers a worker in the log, and runs its candidacy. Only the leader and burst workers read the log."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Coroutine

@@ -1,7 +1,5 @@
 """The leader's loop: it follows the workers' declarations, decides the due ticks, and logs what happens to them."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

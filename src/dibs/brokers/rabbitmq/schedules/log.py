@@ -4,8 +4,6 @@ A writer waits until it has read its own entry, so it sees the same result as ev
 checkpoints, which bound the time for opening the log and let the server delete old segments.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import zlib

@@ -1,7 +1,5 @@
 """Publishes the jobs that the log lists as unsent, each with a copy to the log."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Sequence

@@ -1,10 +1,8 @@
 """Starts a worker's candidacy once its namespace has schedules. Until then it needs no queue and no permission."""
 
-from __future__ import annotations
-
 import math
 import threading
-from typing import TYPE_CHECKING
+lazy from concurrent.futures import Future
 
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.probe import exists
@@ -12,11 +10,7 @@ from dibs.brokers.rabbitmq.queues.consumer.receiver import Receiver
 from dibs.brokers.rabbitmq.schedules import topology
 from dibs.brokers.schedules import check_overlap
 from dibs.schedules.registrations import Registration, unpack
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from dibs.brokers.rabbitmq.schedules.candidacy import Candidacy
+lazy from dibs.brokers.rabbitmq.schedules.candidacy import Candidacy
 
 #: Seconds between checks for the log, where no control stream announces it. The server logs each failed check.
 _DISCOVER_EVERY = 60.0
@@ -65,8 +59,6 @@ class RabbitScheduler:
             self._start()
 
     def _start(self) -> None:
-        from dibs.brokers.rabbitmq.schedules.candidacy import Candidacy  # noqa: PLC0415 -- most apps need none
-
         with self._lock:
             if self._candidacy is None and not self._is_closed:
                 self._candidacy = Candidacy(self._receiver, self._registration)

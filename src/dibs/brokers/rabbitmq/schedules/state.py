@@ -1,7 +1,5 @@
 """The events of the log, and the state that every reader derives from them. It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 

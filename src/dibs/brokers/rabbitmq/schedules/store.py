@@ -1,7 +1,5 @@
 """Reads and changes schedules from any program, on the producer's connection."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Sequence

@@ -1,7 +1,5 @@
 """The queues of schedules. Each is bound to the exchange `dibs` under its own name."""
 
-from __future__ import annotations
-
 from dibs.brokers.rabbitmq.amqp.channel import CLASSIC, Channel
 from dibs.brokers.rabbitmq.amqp.connection import AmqpConnection
 from dibs.brokers.rabbitmq.amqp.election import SINGLE_CONSUMER

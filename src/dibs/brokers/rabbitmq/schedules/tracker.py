@@ -3,8 +3,6 @@
 The leader follows the ledger only while a job is unfinished. With `ledger=off` this module does nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

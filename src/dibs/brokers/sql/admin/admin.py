@@ -1,8 +1,6 @@
 """The operator's half of the SQL broker. `SqlBroker` loads it at first use, because a producer does not need it."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from bisect import insort
 from collections import Counter
@@ -13,31 +11,32 @@ from typing import Literal
 from msgspec.structs import replace
 
 from dibs.brokers.contract import CancelAnswer, PurgeState, QueueInfo, UnattendedJob
-from dibs.brokers.sql import cancel_requests, queue_list, workers
-from dibs.brokers.sql.admin.dead_letters import BATCH, LAST_SEQ, DeadLetters, write_batch
-from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
+from dibs.brokers.sql import queue_list, workers
 from dibs.brokers.sql.app_scope import AppScope
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.failover import at_most_once, repeatable
-from dibs.brokers.sql.flows.canceller import complete_cancels
-from dibs.brokers.sql.gate import merges
-from dibs.brokers.sql.gate.report import SqlGate
-from dibs.brokers.sql.job_table import WAITING, Cutoff
 from dibs.brokers.sql.pauses import pause_table
-from dibs.brokers.sql.pauses.paused_jobs import set_pause
-from dibs.brokers.sql.reconciling import passes
-from dibs.brokers.sql.schedules.store import SqlSchedules
-from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import queries
-from dibs.brokers.tables.ledger import audit
-from dibs.brokers.tables.states import DEAD, PENDING, RUNNING
+from dibs.brokers.tables.states import DEAD, PENDING, RUNNING, WAITING
 from dibs.errors import BrokerError, UnknownQueue
 from dibs.ledger.audit import AuditRecord
-from dibs.model.diagnostics import Diagnostics
 from dibs.model.message import now_ms
 from dibs.model.pauses import PausedTask
 from dibs.text.commands import command
 from dibs.text.spelling import nearest
+lazy from dibs.brokers.sql import cancel_requests
+lazy from dibs.brokers.sql.admin.dead_letters import BATCH, LAST_SEQ, DeadLetters, write_batch
+lazy from dibs.brokers.sql.admin.moving import SqlSink, SqlSource
+lazy from dibs.brokers.sql.flows.canceller import complete_cancels
+lazy from dibs.brokers.sql.gate import merges
+lazy from dibs.brokers.sql.gate.report import SqlGate
+lazy from dibs.brokers.sql.job_table import Cutoff
+lazy from dibs.brokers.sql.pauses.paused_jobs import set_pause
+lazy from dibs.brokers.sql.reconciling import passes
+lazy from dibs.brokers.sql.schedules.store import SqlSchedules
+lazy from dibs.brokers.sql.transitions import transaction
+lazy from dibs.brokers.tables.ledger import audit
+lazy from dibs.model.diagnostics import Diagnostics
 
 # Served by the primary key.
 _EXISTS = "SELECT 1 FROM dibs_queues WHERE name = ?"
@@ -76,11 +75,12 @@ class SqlAdmin:
         """Return the app's queues and the existing ones among `names`, by name. See `Broker.queues`."""
         with self._engine.session() as session, session.read():
             session.check()  # a program that only reads would otherwise keep using a removed database
+            now = now_ms() + self._engine.skew
             if only:
-                return _count_queues(session, prefix=self._prefix, only=[self._prefix + name for name in names])
+                return _count_queues(session, now, prefix=self._prefix, only=[self._prefix + name for name in names])
             queue_list.complete(session)
             hidden = self._app_scope.foreign_queues(session.connection, names)
-            found = _count_queues(session, prefix=self._prefix)
+            found = _count_queues(session, now, prefix=self._prefix)
         for name in self._unstored().difference(info.name for info in found):
             empty = QueueInfo(name=name, ready=0, running=0, delayed=0, dead=0, pending=0, consumers=0)
             insort(found, empty, key=lambda info: info.name)
@@ -159,7 +159,7 @@ class SqlAdmin:
     @repeatable
     def paused_tasks(self) -> list[PausedTask]:
         with self._engine.session() as session, session.read():
-            return list(pause_table.read(session.connection, self._prefix, session.jobs.skew).values())
+            return list(pause_table.read(session.connection, self._prefix, self._engine.skew).values())
 
     @at_most_once
     def retry(self, ids: Sequence[str]) -> list[str]:
@@ -258,10 +258,10 @@ class SqlAdmin:
         return stored
 
 
-def _count_queues(session: Session, *, prefix: str, only: Collection[str] | None = None) -> list[QueueInfo]:
+def _count_queues(session: Session, now: int, *, prefix: str, only: Collection[str] | None = None) -> list[QueueInfo]:
     """Return the queues whose name begins with `prefix`, without it. `only` selects some, by their stored names."""
     connection = session.connection
-    wanted = {"now": session.jobs.now(), "names": json.dumps(list(only or ()))}
+    wanted = {"now": now, "names": json.dumps(list(only or ()))}
     # Both are started before the first is read, so they take one round trip.
     cursors = connection.execute(_ALL_QUEUES if only is None else _NAMED_QUEUES, wanted), connection.execute(_RUNNING)
     found, running = sorted(cursors[0]), dict(cursors[1].fetchall())

@@ -5,8 +5,6 @@ reasons, tags and groups of errors have no index and are read row by row.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Generator, Iterator
 from functools import partial

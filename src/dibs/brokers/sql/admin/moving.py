@@ -5,8 +5,6 @@ job, and the mark outlasts a crash of the mover. The target stores the ids that 
 transaction that stores the jobs.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
@@ -19,13 +17,13 @@ from dibs.brokers.contract import Consumer, QueueInfo
 from dibs.brokers.move_contract import BATCH, BATCH_BYTES, Arrivals, MoveItem, MoveState, apart, new_mark
 from dibs.brokers.sql import rows
 from dibs.brokers.sql.engine import Engine, Session
-from dibs.brokers.sql.job_table import MOVING, WAITING
+from dibs.brokers.sql.job_table import MOVING
 from dibs.brokers.sql.transitions import Transaction, transaction
 from dibs.brokers.sql.workers import CLAIM_BITS
 from dibs.brokers.tables import journal, queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.schema import BODY
-from dibs.brokers.tables.states import DEAD, DELAYED, PARKED, READY, RUNNING
+from dibs.brokers.tables.states import DEAD, DELAYED, PARKED, READY, RUNNING, WAITING
 from dibs.errors import BrokerError, HandoverUncertain, UnknownQueue
 from dibs.model.headers import JOURNAL
 from dibs.model.message import Message

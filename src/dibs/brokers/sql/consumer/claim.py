@@ -9,8 +9,6 @@ Each engine has a fast path for plain jobs. On SQLite, `Claimer.exchange` settle
 transaction. On PostgreSQL, `postgres/consumer/fast_path.py` sends a claim together with a settle.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Collection, Sequence

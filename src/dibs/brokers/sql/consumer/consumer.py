@@ -3,8 +3,6 @@
 `claim.py` takes the jobs. `Transaction.settle` stores the outcomes.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import os

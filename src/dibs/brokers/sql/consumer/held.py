@@ -1,7 +1,5 @@
 """The deliveries that a consumer or its caller holds, by receipt. The jobs of a group stay columns. No I/O."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 The same check finds what is left of large cancels.
 """
 
-from __future__ import annotations
-
 import math
 import time
 

@@ -5,8 +5,6 @@ death that names the error, but only if it is the cause: the database has accept
 rejected the outcome again. Any other error, such as an outage, a lock or a missing right, never buries a job.
 """
 
-from __future__ import annotations
-
 import copy
 from collections import Counter
 from collections.abc import Callable

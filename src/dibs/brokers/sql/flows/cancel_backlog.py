@@ -5,8 +5,6 @@ The transaction that changes a flow's rows must have locked that flow.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection
 from enum import IntEnum

@@ -1,18 +1,13 @@
 """Works off the backlog of cancels, one short transaction at a time. See `cancel_backlog`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from dibs.brokers.sql.engine import Engine, Session
 from dibs.brokers.sql.failover import repeatable
 from dibs.brokers.sql.flows import cancel_backlog
 from dibs.brokers.sql.transitions import Transaction, transaction
-
-if TYPE_CHECKING:
-    from dibs.brokers.sql.flows.transitions import Walk
+lazy from dibs.brokers.sql.flows.transitions import Walk
 
 
 def complete_cancels(engine: Engine, flows: Iterable[str]) -> None:

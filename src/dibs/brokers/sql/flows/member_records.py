@@ -4,8 +4,6 @@ The transitions import it when they meet the first member of a flow, so programs
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections import Counter, deque
 from collections.abc import Collection, Container, Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 Its own time, expiry and keys are kept in a header, so that nothing acts on them before its release.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,8 +1,6 @@
 """Reads the pictures that `pictures.py` keeps, in the form of the flows that still have their steps."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterable

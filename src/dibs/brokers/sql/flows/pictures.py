@@ -6,8 +6,6 @@ of a flow that dibs 0.4.0 began to prune, is not kept. The caller has begun the 
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence

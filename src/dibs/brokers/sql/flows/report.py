@@ -1,25 +1,23 @@
 """The operator's side of flows."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from dibs.brokers.contract import PurgeState
-from dibs.brokers.flows import listing
 from dibs.brokers.flows.contract import Change, FlowSummary, Links, Member
 from dibs.brokers.flows.reading import listed
 from dibs.brokers.flows.table import FlowTable
-from dibs.brokers.sql.admin.moving import ANY_OPEN_FLOW
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import repeatable
-from dibs.brokers.sql.flows import pictures
-from dibs.brokers.sql.flows.picture_list import PictureList
-from dibs.brokers.sql.gate import merges
-from dibs.brokers.sql.job_table import WAITING
 from dibs.brokers.sql.rows import FLOW_KEEP
 from dibs.brokers.tables.connection import Connection
+from dibs.brokers.tables.states import WAITING
 from dibs.ledger.flow_info import FlowInfo, FlowStatus
+lazy from dibs.brokers.flows import listing
+lazy from dibs.brokers.sql.admin.moving import ANY_OPEN_FLOW
+lazy from dibs.brokers.sql.flows import pictures
+lazy from dibs.brokers.sql.flows.picture_list import PictureList
+lazy from dibs.brokers.sql.gate import merges
 
 # Served by the primary keys.
 _OWN = """

@@ -4,8 +4,6 @@ A pending job is released, stalled, revived, cancelled or, if it has fanned out,
 further ones, which a loop works off, so the depth of a flow does not matter. The caller has locked the flows.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence

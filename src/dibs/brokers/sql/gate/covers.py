@@ -6,8 +6,6 @@ jobs has no bound. An ordered key has room for one job, so its order needs nothi
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping
 from itertools import starmap

@@ -8,8 +8,6 @@ Many joint lines can wait for one key, such as one for each tenant. Claims keep 
 line sends its first job to that key's own line as a *scout*, and rests until the scout leaves.
 """
 
-from __future__ import annotations
-
 import functools
 import zlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """Which keys are open during one claim: their holders, their rate states, and the first job of each order."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The table `dibs_limits`: the terms that workers declare, and those set by hand."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Mapping
 

@@ -4,8 +4,6 @@ A claim reads the first job of each line, except for the resting lines and those
 those has no bound. No key begins with a mark, because keys are printable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 #: The key waits for its rate, the end of a pause, or a pending job. The line is read when its timer has run out.

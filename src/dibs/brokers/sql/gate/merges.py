@@ -1,7 +1,5 @@
 """The table `dibs_merges`, which leads from the id of a merged call to its job for as long as that job is kept."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping
 from functools import partial

@@ -4,8 +4,6 @@
 parked as usual. A claim that meets one that is not the first moves it to the key's line `BEHIND`.
 """
 
-from __future__ import annotations
-
 import json
 from abc import abstractmethod
 from collections.abc import Collection, Mapping, Sequence

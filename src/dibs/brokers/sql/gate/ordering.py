@@ -1,7 +1,5 @@
 """Takes jobs out of their order when they end, and finds the ordered keys that nothing else would open."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable, Mapping
 from typing import Any
 

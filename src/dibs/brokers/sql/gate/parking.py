@@ -1,7 +1,5 @@
 """Parks gated jobs and merges calls. Only the transitions call the functions that write."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from typing import Any, Literal

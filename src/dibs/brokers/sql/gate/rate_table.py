@@ -3,8 +3,6 @@
 The keys' rate states are in `dibs_rates`, and the resting lines in `dibs_timers`.
 """
 
-from __future__ import annotations
-
 import json
 from abc import abstractmethod
 from collections.abc import Collection, Mapping, Sequence

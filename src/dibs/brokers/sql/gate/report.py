@@ -1,7 +1,5 @@
 """The operator's side of the gate."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Sequence
 from itertools import product
@@ -9,7 +7,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dibs.brokers.gate import Blocker, GatedGroup, GateReport, KeyChoice, LimitInfo, find_blockers, make_report
 from dibs.brokers.rates import RateState
 from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.app_scope import AppScope
@@ -18,11 +15,12 @@ from dibs.brokers.sql.failover import at_most_once, repeatable
 from dibs.brokers.sql.gate import covers, limit_terms, order_table, rate_table
 from dibs.brokers.sql.gate.lines import FAIR
 from dibs.brokers.sql.gate.table import HEADER, HOLDERS, decode_keys
-from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.tables import states
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ready import parked_ranges
 from dibs.brokers.tables.schema import LAST_MS
+lazy from dibs.brokers.gate import Blocker, GatedGroup, GateReport, KeyChoice, LimitInfo, find_blockers, make_report
+lazy from dibs.brokers.sql.transitions import transaction
 
 #: The most keys that one transaction resumes.
 _RESUMED_AT_ONCE = 500

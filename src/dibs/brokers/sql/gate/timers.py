@@ -1,7 +1,5 @@
 """Decides when the resting lines that a claim has read or changed are read again."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@ The turns are a column of `dibs_waiting`, and the clocks are in `dibs_turns`. A 
 Its turns are read from its waiting jobs, so it leaves nothing behind.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol

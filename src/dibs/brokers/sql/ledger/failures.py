@@ -1,7 +1,5 @@
 """Records the failures of a batch of outcomes: their counts by group, and the group of each new dead letter."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dibs.brokers.tables.connection import Connection

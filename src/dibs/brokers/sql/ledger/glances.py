@@ -3,8 +3,6 @@
 It follows a merge and knows another app's queue. It reads no arguments. A large result takes a `download`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from contextlib import AbstractContextManager
 from typing import NamedTuple

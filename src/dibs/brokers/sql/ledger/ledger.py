@@ -1,11 +1,9 @@
 """The ledger of one database, which is in the same tables as the queues. See `dibs.ledger.ledger`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
-from concurrent.futures import Future
 from functools import cache, partial
+lazy from concurrent.futures import Future
 
 import msgspec
 
@@ -13,22 +11,24 @@ from dibs.brokers.sql import queue_list
 from dibs.brokers.sql.app_scope import AppScope
 from dibs.brokers.sql.engine import Engine
 from dibs.brokers.sql.failover import repeatable
-from dibs.brokers.sql.gate import merges
-from dibs.brokers.sql.ledger import glances, stack_requests
-from dibs.brokers.sql.ledger.watchers import FORGOTTEN
-from dibs.brokers.sql.transitions import transaction
 from dibs.brokers.sql.workers import CLAIM_BITS, DECLARED_TAGS, read_all
-from dibs.brokers.tables import journal, queries
+from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger.reports import TableLedger
 from dibs.brokers.tables.ready import ready_times
 from dibs.brokers.tables.states import RUNNING
 from dibs.ledger.job_info import Depth, Ending, JobInfo, JobSelection, Page, Status
-from dibs.ledger.journal_pages import JournalPage, PageRequest
-from dibs.ledger.privacy import conceal_worker
 from dibs.ledger.snapshot import WorkerInfo
-from dibs.schedules.live_workers import tags_of
-from dibs.schedules.registrations import Registration
+lazy from dibs.brokers.flows.table import FlowTable
+lazy from dibs.brokers.sql.gate import merges
+lazy from dibs.brokers.sql.ledger import glances, stack_requests
+lazy from dibs.brokers.sql.ledger.watchers import FORGOTTEN
+lazy from dibs.brokers.sql.transitions import transaction
+lazy from dibs.brokers.tables import journal
+lazy from dibs.ledger.journal_pages import JournalPage, PageRequest
+lazy from dibs.ledger.privacy import conceal_worker
+lazy from dibs.schedules.live_workers import tags_of
+lazy from dibs.schedules.registrations import Registration
 
 # Served by the index of the ids, and by the primary key. The worker's id is the upper part of a receipt.
 _RUNNERS = f"""
@@ -221,8 +221,6 @@ class SqlLedger(TableLedger):
 
 def _with_cancel(connection: Connection, job: JobInfo, now: int) -> JobInfo:
     """Return a pending job with the time of its cancel, which only the requests for its running inputs have."""
-    from dibs.brokers.flows.table import FlowTable  # noqa: PLC0415 -- most programs have no flows
-
     step = FlowTable(connection).steps([job.id]).get(job.id)
     if step is None or not step.is_marked:
         return job
@@ -240,8 +238,6 @@ def _with_progress(connection: Connection, jobs: Sequence[JobInfo]) -> Sequence[
     waiting = [job.id for job in jobs if job.status == "pending" or job.reason == "dependency"]
     if not waiting:
         return jobs
-    from dibs.brokers.flows.table import FlowTable  # noqa: PLC0415 -- most programs have no flows
-
     found = FlowTable(connection).progress(waiting)
     return [msgspec.structs.replace(job, progress=found[job.id]) if job.id in found else job for job in jobs]
 

@@ -3,8 +3,6 @@
 The sums are written once a second and when the worker stops. A worker that is killed loses those of its last seconds.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

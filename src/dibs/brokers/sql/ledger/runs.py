@@ -1,8 +1,6 @@
 """Writes a job's earlier runs (`dibs_runs`), and its progress and log (`dibs_notes`). Begins no transaction."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

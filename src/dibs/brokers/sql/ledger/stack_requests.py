@@ -3,8 +3,6 @@
 A worker reads it whenever it looks for cancel requests, and answers in its status. Begins no transaction.
 """
 
-from __future__ import annotations
-
 import json
 
 from dibs.brokers.sql import cancel_requests

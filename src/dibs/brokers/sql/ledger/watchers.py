@@ -1,7 +1,5 @@
 """The futures of the callers in one process that wait for jobs to end. An engine's thread resolves them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Mapping
 from concurrent.futures import Future, InvalidStateError

@@ -6,16 +6,13 @@ Workers extend that delay while the pause lasts, with `JobTable.reschedule`.
 The times of a `PausedTask` are this machine's, and all others the database's. See `JobTable.skew`.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from typing import Literal
 
-from dibs.brokers.sql.job_table import WAITING
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.states import DELAYED, PARKED
+from dibs.brokers.tables.states import DELAYED, PARKED, WAITING
 from dibs.model.message import now_ms
 from dibs.model.pauses import PausedTask, in_force
 

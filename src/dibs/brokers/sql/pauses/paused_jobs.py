@@ -4,8 +4,6 @@ The command that pauses a task delays its ready jobs in batches. A worker does t
 later, when its claim meets them.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence

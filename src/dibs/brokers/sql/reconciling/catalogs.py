@@ -3,8 +3,6 @@
 A worker without a revision is starting or stopping. It counts while it runs the schedules, but leads no task.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dibs.brokers.reconciling import Precedence

@@ -6,8 +6,6 @@ A queue gets one when workers differ in the declaration, or when a pass must lea
 Each worker that waits for a pass stores its own hold, which counts only while that worker is registered.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping

@@ -1,8 +1,6 @@
 """Reads jobs by `seq`: first a few columns of many, then the messages of some. Begins no transaction."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable
 from typing import NamedTuple

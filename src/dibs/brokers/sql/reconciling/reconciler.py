@@ -1,7 +1,5 @@
 """One worker's share in reconciling: follows the other workers, and runs the scans of the tasks that it leads."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -1,7 +1,5 @@
 """The transition that gives waiting jobs other headers, with all its consequences. See `Reconciler.store`."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

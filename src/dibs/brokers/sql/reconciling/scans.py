@@ -1,7 +1,5 @@
 """Chooses the jobs of the next batch. A scan only reads, and moves on when it is told that its step is stored."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The table `dibs_schedules`: each record as JSON, with the columns that queries need. Begins no transaction."""
 
-from __future__ import annotations
-
 import logging
 
 import msgspec

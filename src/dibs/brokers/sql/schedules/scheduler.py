@@ -1,7 +1,5 @@
 """A worker's share in running the schedules. There is no leader: a tick and its job are one write transaction."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 import math

@@ -1,7 +1,5 @@
 """Reads and changes the schedules of one database."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dibs.brokers.sql import registrations

@@ -5,8 +5,6 @@ neither jobs nor writers are delayed.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Collection, Iterator

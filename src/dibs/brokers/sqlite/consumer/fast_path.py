@@ -3,8 +3,6 @@
 It bypasses `Transaction`, so it declines whatever has a consequence other than statistics and wake-ups.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from dibs.brokers.sql import claimed_rows

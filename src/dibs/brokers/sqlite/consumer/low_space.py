@@ -1,7 +1,5 @@
 """What a worker gives up so that a backlog drains on a full disk: history first, never a job."""
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 import time

@@ -6,8 +6,6 @@ creates the file again.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3

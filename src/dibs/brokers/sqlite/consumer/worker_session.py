@@ -4,8 +4,6 @@ The connection commits without an fsync. If a power cut undoes a claim or a sett
 Only a start mark is synced.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress

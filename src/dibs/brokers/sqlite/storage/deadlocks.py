@@ -5,8 +5,6 @@ finalizer interrupts dibs. SQLite does not know threads, so the process's connec
 refused only if it cannot end.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sqlite3

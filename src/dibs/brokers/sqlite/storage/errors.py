@@ -1,7 +1,5 @@
 """Translates the errors of SQLite and the operating system into dibs' errors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sqlite3

@@ -8,8 +8,6 @@ It uses two files, because the kernel gives a free lock to the first process tha
 `door` while it waits for `line`, which keeps later writers out.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

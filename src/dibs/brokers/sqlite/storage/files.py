@@ -4,8 +4,6 @@ SQLite does not check for that. Commits to a file that other processes cannot se
 another -wal or -shm file than the rest corrupts the database (https://sqlite.org/howtocorrupt.html, 1.4 and 2.4).
 """
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import suppress

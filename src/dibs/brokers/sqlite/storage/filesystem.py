@@ -4,8 +4,6 @@ The WAL index is shared memory. Processes on two machines, or on two sides of a 
 So do two containers that share the file but not its directory.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

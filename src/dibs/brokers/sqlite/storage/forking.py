@@ -10,8 +10,6 @@ transaction or the opening of a file, SQLite counts those locks in the child for
 database.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import threading

@@ -1,7 +1,5 @@
 """Finds the processes that use a SQLite database. Not every system reports them, so the answer is only a hint."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from dibs.system.locks import lock_holders

@@ -9,8 +9,6 @@ doctor gives the old version to a copy that has lost its own.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from contextlib import closing, suppress

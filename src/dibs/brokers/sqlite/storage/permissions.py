@@ -5,8 +5,6 @@ If root creates a database, the owner of its directory gets it. If root creates 
 Links are not followed there, because a link could make root give away any file.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress

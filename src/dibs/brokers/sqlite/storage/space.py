@@ -7,8 +7,6 @@ The ballast is a file of zeros in the run directory. It shrinks when the disk fi
 deleted even if another program has taken all other space.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3
@@ -16,6 +14,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import NamedTuple
+lazy import tempfile
 
 from dibs.brokers.sqlite.storage.errors import DiskFull, full
 from dibs.brokers.sqlite.storage.permissions import open_file
@@ -201,8 +200,6 @@ class Space:
         is_tight = growth > 0 and room.is_low
         with ExitStack() as stack:
             if is_tight:
-                import tempfile  # noqa: PLC0415 -- slow to import, and rarely needed
-
                 held = stack.enter_context(tempfile.TemporaryFile(dir=self._path.parent))
                 allocate(held.fileno(), room.pending + growth)
             connection.execute("COMMIT")

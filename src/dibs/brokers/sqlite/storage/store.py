@@ -4,8 +4,6 @@ A write transaction waits for its turn, is rolled back on any error, and runs on
 knows. The driver's errors leave as dibs' errors. This module knows nothing about jobs.
 """
 
-from __future__ import annotations
-
 import ctypes
 import operator
 import os
@@ -40,6 +38,7 @@ from dibs.system.blocking import is_held
 from dibs.system.files import HAS_WEAK_FSYNC, file_uri
 from dibs.text import notices
 from dibs.text.commands import command, url_setting
+lazy from dibs.brokers.sqlite.storage import migration
 
 #: The schema of dibs 0.1.0 to 0.7.0, which `migration.py` takes.
 RELEASED_VERSION = 3
@@ -489,8 +488,6 @@ def is_older(connection: sqlite3.Connection | sqlite3.Cursor) -> bool:
 
 def migrate(connection: sqlite3.Connection, path: Path) -> str:
     """Copy the file, and migrate its tables in the connection's write transaction. Return a notice for the user."""
-    from dibs.brokers.sqlite.storage import migration  # noqa: PLC0415 -- it needs the code of workers
-
     with closing(open_connection(path, timeout=0, synchronous="FULL")) as reader:
         return migration.migrate(connection, reader, path)
 

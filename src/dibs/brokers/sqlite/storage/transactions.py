@@ -1,7 +1,5 @@
 """Begins and ends a write transaction, in whatever state the connection was left."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import time

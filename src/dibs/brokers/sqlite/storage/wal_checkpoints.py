@@ -5,8 +5,6 @@ Before SQLite 3.51.3, a checkpoint that overlaps with another connection's commi
 during a checkpoint, so no commit overlaps, even from a process that skipped the fair lock or from another program.
 """
 
-from __future__ import annotations
-
 import operator
 import sqlite3
 import threading

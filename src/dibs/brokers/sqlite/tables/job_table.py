@@ -1,8 +1,6 @@
 """The job table on SQLite: the statements on `dibs_jobs`. `dibs.brokers.sql.job_table` states the contract."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3
@@ -21,7 +19,6 @@ from dibs.brokers.sql.job_table import (
     MARK_FOR_MOVE,
     MOVING,
     RESCHEDULABLE,
-    WAITING,
     Cutoff,
     JobTable,
     Place,
@@ -39,7 +36,7 @@ from dibs.brokers.tables import pruning
 from dibs.brokers.tables.connection import Connection
 from dibs.brokers.tables.ledger import queue_stats
 from dibs.brokers.tables.schema import BODY, select_list
-from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PENDING, READY, RUNNING, STALLED
+from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PENDING, READY, RUNNING, STALLED, WAITING
 from dibs.ledger.job_info import BODY_BYTES, PRIVATE_NOTE
 from dibs.ledger.tally import MinuteSums
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Delivery, now_ms

@@ -1,7 +1,5 @@
 """The statements of rates and pauses for SQLite."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 from dibs.brokers import rates

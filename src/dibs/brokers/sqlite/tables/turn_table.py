@@ -1,7 +1,5 @@
 """The statements of fair turns for SQLite."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping, Sequence
 

@@ -4,8 +4,6 @@ Only the newest jobs are read, so the cost is bounded.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from dibs.brokers.tables.connection import Connection

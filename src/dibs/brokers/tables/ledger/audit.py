@@ -3,8 +3,6 @@
 Begins and ends no transaction. Each write prunes, so the table is bounded without a worker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

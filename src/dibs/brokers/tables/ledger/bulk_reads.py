@@ -1,8 +1,6 @@
 """Reads the stored arguments or the times of many jobs, for lists and searches. Begins and ends no transaction."""
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Sequence
 from typing import Any

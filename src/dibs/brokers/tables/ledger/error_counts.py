@@ -3,8 +3,6 @@
 Only a batch with failures writes here. Begins and ends no transaction.
 """
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Sequence

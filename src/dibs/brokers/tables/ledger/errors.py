@@ -4,8 +4,6 @@ The letters complete the counts, which lack the deaths of moved letters, and tho
 Begins no transaction.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 from collections import defaultdict

@@ -4,8 +4,6 @@ The work is bounded by a number of rows and by a time. A count that reaches a bo
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 import time
 from collections import Counter

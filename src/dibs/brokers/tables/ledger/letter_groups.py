@@ -4,8 +4,6 @@ The column is only a shortcut. A letter that a move or dibs 0.2.0 or earlier has
 computed from its error. Begins no transaction.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple

@@ -5,8 +5,6 @@ Begins and ends no transaction.
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from heapq import merge
@@ -22,6 +20,7 @@ from dibs.brokers.tables.schema import insert_into, select_list
 from dibs.ledger.periods import HOUR, Window, oldest
 from dibs.ledger.statistics import MINUTE, Failure, Minute, PastRun, PastRuns
 from dibs.ledger.tally import MinuteSums, Sums
+lazy from dibs.brokers.tables.ledger import error_counts
 
 #: Finished jobs are searched by their `keep`. This is the most values of `keep` that are searched.
 _KEEPS = 8
@@ -144,8 +143,6 @@ def set_depths(connection: Connection, depths: Mapping[Begun, int]) -> None:
 
 def forget(connection: Connection, now: int) -> None:
     """Merge the minutes that are too old into hours, and delete the hours and counts of errors that are too old."""
-    from dibs.brokers.tables.ledger import error_counts  # noqa: PLC0415 -- producers do not need it
-
     connection.execute(ADD_HOURS, (oldest(MINUTE, now),))
     connection.execute(_PRUNE, (oldest(MINUTE, now),))
     connection.execute(_PRUNE_HOURS, (oldest(HOUR, now),))

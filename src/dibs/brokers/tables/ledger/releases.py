@@ -3,8 +3,6 @@
 A worker is compared with earlier ones on the same queue, so fleets on different releases do not take turns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from dibs.brokers.tables.connection import Connection

@@ -4,33 +4,39 @@ A subclass lends the connection, and adds the methods that need more than the ta
 first use: only operators need them, and every process that reads the ledger loads this module.
 """
 
-from __future__ import annotations
-
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import Any, TypedDict
 
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
-from dibs.brokers.tables.ledger import queue_stats, releases, task_sums
+from dibs.brokers.tables.ledger import queue_stats
 from dibs.ledger.job_info import Backlog, Calls, JobCounts, JobInfo, JobSelection, Matches, SelectedJob
 from dibs.ledger.statistics import Failure, Minute, PastRuns
 from dibs.model.message import Message, now_ms
-
-if TYPE_CHECKING:
-    from dibs.ledger.audit import AuditRecord
-    from dibs.ledger.error_report import ErrorReport
-    from dibs.ledger.forecast import RecentArrivals
-    from dibs.ledger.journal_pages import JournalPage, PageRequest
-    from dibs.ledger.periods import Window
-    from dibs.ledger.releases import Release
-    from dibs.ledger.task_sums import SumsByStart
-    from dibs.ledger.timing import Timing
-    from dibs.model.error_groups import LetterGroup
-    from dibs.model.selection import Selection
-
+lazy from dibs.brokers.tables.ledger import (
+    arrivals,
+    audit,
+    bulk_reads,
+    errors,
+    job_counts,
+    letter_groups,
+    releases,
+    task_sums,
+    unfinished,
+)
+lazy from dibs.ledger.audit import AuditRecord
+lazy from dibs.ledger.error_report import ErrorReport
+lazy from dibs.ledger.forecast import RecentArrivals
+lazy from dibs.ledger.journal_pages import JournalPage, PageRequest
+lazy from dibs.ledger.periods import Window
+lazy from dibs.ledger.releases import Release
+lazy from dibs.ledger.task_sums import SumsByStart
+lazy from dibs.ledger.timing import Timing
+lazy from dibs.model.error_groups import LetterGroup
+lazy from dibs.model.selection import Selection
 
 #: The jobs in one read of times. Other threads wait for its connection.
 _TIMED_AT_ONCE = 5000
@@ -92,18 +98,16 @@ class TableLedger(ABC):
         return {job_id: page.size_bytes for (job_id, _), page in pages.items()}
 
     def unfinished(self, selection: JobSelection) -> Matches:
-        from dibs.brokers.tables.ledger.unfinished import read  # noqa: PLC0415
-
         return self._read(
-            lambda connection: Matches(read(connection, selection, now=self._now(), **self._scope(connection))),
+            lambda connection: Matches(
+                unfinished.read(connection, selection, now=self._now(), **self._scope(connection))
+            ),
             needs_queue_list=True,
         )
 
     def count(self, selection: JobSelection) -> JobCounts:
-        from dibs.brokers.tables.ledger.job_counts import count  # noqa: PLC0415
-
         return self._read(
-            lambda connection: count(connection, selection, now=self._now(), **self._scope(connection)),
+            lambda connection: job_counts.count(connection, selection, now=self._now(), **self._scope(connection)),
             needs_queue_list=True,
         )
 
@@ -112,23 +116,19 @@ class TableLedger(ABC):
         return frozenset()
 
     def calls(self, selection: JobSelection, before: int | None, skipped: Collection[str]) -> Iterator[Calls]:
-        from dibs.brokers.tables.ledger.bulk_reads import calls  # noqa: PLC0415
-
         def start(connection: Connection) -> tuple[dict[str, Any], list[int] | None, Calls]:
             wanted, few = queries.plan_scan(connection, selection, before, now=self._now(), **self._scope(connection))
             wanted["skipped"] = json.dumps(list(skipped))
-            return wanted, few, calls(connection, wanted, few)
+            return wanted, few, bulk_reads.calls(connection, wanted, few)
 
         wanted, few, batch = self._read(start, needs_queue_list=True)
         yield batch
         while batch.next is not None:
-            batch = self._read_more(partial(calls, wanted=wanted | {"before": batch.next}, few=few))
+            batch = self._read_more(partial(bulk_reads.calls, wanted=wanted | {"before": batch.next}, few=few))
             yield batch
 
     def bodies(self, ids: Collection[str]) -> dict[str, bytes]:
-        from dibs.brokers.tables.ledger.bulk_reads import bodies  # noqa: PLC0415
-
-        return self._read_more(partial(bodies, ids=ids))
+        return self._read_more(partial(bulk_reads.bodies, ids=ids))
 
     def queues(self) -> frozenset[str]:
         return self._read(
@@ -150,9 +150,9 @@ class TableLedger(ABC):
         return 0
 
     def arrivals(self, since: int) -> RecentArrivals:
-        from dibs.brokers.tables.ledger.arrivals import count  # noqa: PLC0415
-
-        return self._read(lambda connection: count(connection, since, now=self._now(), **self._scope(connection)))
+        return self._read(
+            lambda connection: arrivals.count(connection, since, now=self._now(), **self._scope(connection))
+        )
 
     def minutes(self, since: int) -> list[Minute]:
         return self._read(lambda connection: queue_stats.minutes(connection, since, **self._scope(connection)))
@@ -173,42 +173,34 @@ class TableLedger(ABC):
         )
 
     def timings(self, ids: Sequence[str]) -> dict[str, Timing]:
-        from dibs.brokers.tables.ledger.bulk_reads import timings  # noqa: PLC0415
-
         found: dict[str, Timing] = {}
         for start in range(0, len(ids), _TIMED_AT_ONCE):
-            found |= self._read(partial(timings, ids=ids[start : start + _TIMED_AT_ONCE], now=self._now()))
+            found |= self._read(partial(bulk_reads.timings, ids=ids[start : start + _TIMED_AT_ONCE], now=self._now()))
         return found
 
     def failures(self, *, limit: int) -> list[Failure]:
         return self._read(lambda connection: queue_stats.failures(connection, limit=limit, **self._scope(connection)))
 
     def errors(self, window: Window, *, task: str | None, error: str | None, limit: int) -> ErrorReport:
-        from dibs.brokers.tables.ledger.errors import report  # noqa: PLC0415
-
         return self._read(
-            lambda connection: report(
+            lambda connection: errors.report(
                 connection, window, task=task, error=error, limit=limit, now=self._now(), **self._scope(connection)
             )
         )
 
     def letter_groups(self, queue: str, selection: Selection) -> list[LetterGroup]:
-        from dibs.brokers.tables.ledger.letter_groups import summarize  # noqa: PLC0415
-
-        return self._read(lambda connection: summarize(connection, self._prefix + queue, selection))
+        return self._read(lambda connection: letter_groups.summarize(connection, self._prefix + queue, selection))
 
     def releases(self) -> list[Release]:
         return self._read(lambda connection: releases.read(connection, **self._scope(connection)))
 
     def audit(self, since: int, until: int | None, *, limit: int) -> list[AuditRecord]:
-        from dibs.brokers.tables.ledger.audit import read  # noqa: PLC0415
-
-        return self._read(lambda connection: read(connection, since, until, limit=limit, prefix=self._audit_prefix()))
+        return self._read(
+            lambda connection: audit.read(connection, since, until, limit=limit, prefix=self._audit_prefix())
+        )
 
     def mark(self, at: int, name: str) -> str | None:
-        from dibs.brokers.tables.ledger.audit import read_mark  # noqa: PLC0415
-
-        return self._read(lambda connection: read_mark(connection, at, name))
+        return self._read(lambda connection: audit.read_mark(connection, at, name))
 
     def _scope(self, connection: Connection) -> _Scope:
         return {"prefix": self._prefix, "hidden": self._hidden(connection)}

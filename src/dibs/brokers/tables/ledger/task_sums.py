@@ -5,8 +5,6 @@ periods of `dibs_task_sums`. Readers add up both tables. A row holds all tasks o
 The column `queue` only decides which apps see a row: a worker stores all its sums under one of its queues.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Collection
 

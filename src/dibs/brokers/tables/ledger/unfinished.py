@@ -4,8 +4,6 @@ The pages of `queries.jobs` cannot do this: a job that fails between two pages g
 """
 # ruff: noqa: S608 -- built from constants
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """`manage.py dibs`: runs the `dibs` command with the project's settings and module path."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

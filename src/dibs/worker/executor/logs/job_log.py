@@ -4,8 +4,6 @@ The lines of a logger that does not propagate are not kept, because an app may i
 job's log names that logger instead. This module logs nothing itself, and in particular no arguments.
 """
 
-from __future__ import annotations
-
 import logging
 from weakref import WeakKeyDictionary
 

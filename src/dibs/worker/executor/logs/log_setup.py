@@ -4,8 +4,6 @@ A level that the app has set is always obeyed. Without one, dibs turns INFO on f
 library's INFO lines may have tokens, and a handler of the app may send each line away.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import logging

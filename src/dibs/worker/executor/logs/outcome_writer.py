@@ -1,7 +1,5 @@
 """Writes the records of `dibs.outcomes` on a thread, so that a slow log handler holds up no slot for long."""
 
-from __future__ import annotations
-
 import time
 import traceback
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 Sync functions run on threads, or with one slot on the main thread (`main_thread.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from _thread import allocate_lock  # bound before gevent can patch it

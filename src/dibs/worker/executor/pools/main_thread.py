@@ -5,8 +5,6 @@ a spare thread runs the loop, so `run_coroutine_threadsafe` does not deadlock. T
 bound to a thread, so each move asks whether there is any.
 """
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 import signal

@@ -1,7 +1,5 @@
 """An executor's slots without an event loop: on the main thread, on threads, or on gevent's greenlets."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

@@ -4,8 +4,6 @@ As a program, `python -m dibs.worker.executor.preload.experiments DESCRIPTOR SET
 exits.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os
@@ -14,6 +12,7 @@ import time
 import traceback
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+lazy import asyncio
 
 from dibs.app import Dibs
 from dibs.execution.lifespan import Lifespan, finish
@@ -83,8 +82,6 @@ def try_hooks(app: Dibs, channels: Mapping[int, str], databases: Collection[int]
         if find_async(app, lifespan) is None:
             finish(hooks)
         else:
-            import asyncio  # noqa: PLC0415 -- it costs 10 MB
-
             asyncio.new_event_loop().run_until_complete(hooks)
         return "; ".join(sorted(left))
 

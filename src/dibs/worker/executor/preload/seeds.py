@@ -3,8 +3,6 @@
 A state does not show whether its seed was a constant. Only another import can give an executor the right numbers.
 """
 
-from __future__ import annotations
-
 import functools
 import gc
 import random

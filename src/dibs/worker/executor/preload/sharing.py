@@ -4,8 +4,6 @@ A connection is closed here only if its library is known to open it again. No li
 Objects are recognized by `type`, because `isinstance` would evaluate lazy objects, such as Django's.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable

@@ -6,8 +6,6 @@ unless an experiment shows that no second executor could import the app.
 `supervisor/executors/template.py` is the other side.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import io

@@ -1,7 +1,5 @@
 """Calls functions at given times, on one dedicated thread. The thread starts with the first alarm."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

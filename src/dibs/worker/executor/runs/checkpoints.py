@@ -4,8 +4,6 @@ A save is sent at once, on its own thread, because the task's next statement may
 costs the supervisor a turn, so the saves that follow closely are left to an alarm, which sends only the newest.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from _thread import allocate_lock  # bound before gevent can patch it

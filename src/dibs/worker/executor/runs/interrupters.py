@@ -1,7 +1,5 @@
 """Raises an exception in a running function: with a signal on the main thread, or asynchronously on any thread."""
 
-from __future__ import annotations
-
 import ctypes
 import signal
 import time

@@ -7,8 +7,6 @@ A job that changes nothing costs no system call: state in the kernel is read onl
 that changes it. Changes by C extensions are therefore not seen.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import os

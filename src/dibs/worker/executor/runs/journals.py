@@ -3,22 +3,17 @@
 A step does not wait for the next batch. It waits for the supervisor's answer instead.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from _thread import allocate_lock  # bound before gevent can patch it
 from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from dibs.ledger.job_info import Note
 from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.runs.alarms import Alarms
 from dibs.worker.frames import ProgressFrame, StepRequest
-
-if TYPE_CHECKING:
-    from dibs.model.journal_writer import FinishedStep, JournalWriter
+lazy from dibs.model.journal_writer import FinishedStep, JournalWriter
 
 #: The fewest seconds between two batches.
 _INTERVAL = 0.05

@@ -7,8 +7,6 @@ Wrappers of the standard library record each start, so a job that starts nothing
 its run. Daemon threads are not tracked: libraries start them on first use, for all later jobs.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import os
@@ -18,8 +16,10 @@ import time
 from collections.abc import Callable, Iterator
 from contextvars import Context, ContextVar
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakKeyDictionary, ref
+lazy from asyncio import AbstractEventLoop
+lazy from concurrent.futures import Future
 
 from dibs.current import RUNNING, watch_here, watch_of
 from dibs.model.headers import FLOW
@@ -35,10 +35,6 @@ from dibs.worker.executor.runs.isolation import Traced, loop_slot
 from dibs.worker.executor.runs.run_wrapper import ExecutorWatch
 from dibs.worker.frames import Lingering, Overdue
 from dibs.worker.options import INTERRUPT_TIMEOUT
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
-    from concurrent.futures import Future
 
 _LEFT = (
     "a job left work running, and keeps its slot and keys until that ends; stop the work in a finally block, "

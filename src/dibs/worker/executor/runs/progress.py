@@ -4,8 +4,6 @@ Only a run's latest progress is sent, at most four times a second, in one batch 
 once a second. A run that reports nothing costs nothing.
 """
 
-from __future__ import annotations
-
 import time
 from _thread import allocate_lock  # bound before gevent can patch it
 from collections import deque

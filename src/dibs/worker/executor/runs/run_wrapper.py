@@ -9,7 +9,7 @@ the next job. It is closed while the function calls dibs, but only for `_LONGEST
 requested. A run is interrupted at most once.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # or a field would import its lazy class
 
 import logging
 import math
@@ -18,7 +18,8 @@ from _thread import allocate_lock, get_ident, start_new_thread  # bound before g
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Literal, Protocol
+from typing import Any, Literal, Protocol
+lazy from concurrent.futures import Future
 
 import msgspec
 
@@ -38,11 +39,7 @@ from dibs.worker.executor.runs.progress import Notes, ProgressSender
 from dibs.worker.executor.stop_signals import last_stop_signal
 from dibs.worker.frames import Frame, Overdue, ProgressFrame, RecycleRequest
 from dibs.worker.options import INTERRUPT_TIMEOUT
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from dibs.model.journal_writer import FinishedStep, JournalWriter
+lazy from dibs.model.journal_writer import FinishedStep, JournalWriter
 
 #: Seconds that an interrupt waits for a call of dibs, which may be waiting for the broker. The job then still has
 #: time to end before its executor is killed.
@@ -179,8 +176,6 @@ class ExecutorWatch(msgspec.Struct, eq=False, weakref=True):
 
     def open_journal(self, message: Message, lengths: Mapping[str, int]) -> JournalWriter:
         """Return the run's journal. Its first entry leaves with `send_journal`, or at the end of the run."""
-        from dibs.model.journal_writer import JournalWriter  # noqa: PLC0415 -- most jobs have no journal
-
         with self._masked(), self._sender.opening.get():
             if self.journal is None:
                 self.journal = JournalWriter(message, lengths, self._sender.pid)

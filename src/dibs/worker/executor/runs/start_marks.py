@@ -1,7 +1,5 @@
 """Keeps a job with `on_crash="bury"` in its slot until its start mark is stored. See `dibs.model.start_marks`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """An executor's standard output and error, restored after a job has replaced, redirected or closed them."""
 
-from __future__ import annotations
-
 import io
 import logging
 import os

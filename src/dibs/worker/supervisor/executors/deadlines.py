@@ -3,8 +3,6 @@
 `watchdog.py` kills an executor that misses a deadline. Times are from `time.monotonic()`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection
 

@@ -1,7 +1,5 @@
 """One executor as the operating system sees it: starts, signals, kills and reaps its process group."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -4,8 +4,6 @@ The parts are its process (`executor_process.py`), its connection (`link.py`), i
 time limits and cancel requests of its runs (`deadlines.py`).
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence

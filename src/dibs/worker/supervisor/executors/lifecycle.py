@@ -1,7 +1,5 @@
 """An executor's stage: starting, ready, worn, retired or stopped. It uses no process."""
 
-from __future__ import annotations
-
 import logging
 
 log = logging.getLogger("dibs.worker")

@@ -4,8 +4,6 @@ Sending never blocks: frames that the socket does not accept wait in an outbox. 
 a job, so taking the permits back recalls the jobs that it has not started.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dibs.brokers.batches import Group

@@ -1,7 +1,5 @@
 """The deliveries of one executor by run number, in the order in which it starts them. A group stays columns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby

@@ -3,8 +3,6 @@
 A start runs user code, which may hang. It has no time limit, because some apps load for minutes.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from typing import Literal

@@ -5,8 +5,6 @@ then starts a new template, as it does after a template has become an executor i
 because it runs user code.
 """
 
-from __future__ import annotations
-
 import logging
 import selectors
 from collections.abc import Callable

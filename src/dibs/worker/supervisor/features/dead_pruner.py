@@ -3,8 +3,6 @@
 It has a thread and a broker of its own, so a slow or failing drop delays no job. It is connected only during a pass.
 """
 
-from __future__ import annotations
-
 import datetime as dt
 import logging
 import threading

@@ -3,8 +3,6 @@
 A broker must know that a limit has costs. Otherwise a job without one does not wait for the cost before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dibs.brokers.contract import Consumer

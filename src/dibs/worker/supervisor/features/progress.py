@@ -3,8 +3,6 @@
 The entries of their journals go to `BrokerClient.append` at once.
 """
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import Future
 

@@ -1,7 +1,5 @@
 """Passes batches of waiting jobs from the broker to an executor and back. See `dibs.brokers.reconciling`."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -4,8 +4,6 @@ A broker tends to choose the same idle worker each time. So this one requeues th
 for a moment. If the job still comes back, the others are full, and it waits.
 """
 
-from __future__ import annotations
-
 import math
 
 #: Seconds for which the worker receives nothing.

@@ -1,7 +1,5 @@
 """Drives the broker's scheduler from the supervisor's loop."""
 
-from __future__ import annotations
-
 import math
 import time
 

@@ -3,8 +3,6 @@
 An executor confirms each start. If it dies before that, its job is requeued without the mark.
 """
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import assert_never

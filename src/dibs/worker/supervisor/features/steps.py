@@ -1,7 +1,5 @@
 """Has the broker store the steps that executors wait for, and answers them. One turn's steps are stored together."""
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 

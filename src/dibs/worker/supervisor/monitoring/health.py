@@ -1,7 +1,5 @@
 """A worker's liveness, readiness and metrics, for the threads that serve them."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

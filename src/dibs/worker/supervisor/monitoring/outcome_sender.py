@@ -4,8 +4,6 @@ The supervisor sees every outcome, also that of a crash. It keeps a record until
 sends it to another one if that executor dies first. Storing the outcome never waits for this.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import time

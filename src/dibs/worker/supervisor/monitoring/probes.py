@@ -4,8 +4,6 @@ It is read-only. A slow, hanging or invalid request occupies a thread for a few 
 worker.
 """
 
-from __future__ import annotations
-
 import logging
 import selectors
 import socket

@@ -1,7 +1,5 @@
 """Publishes a worker's status about once a second while it changes, and never while the worker is idle."""
 
-from __future__ import annotations
-
 import math
 import os
 import socket

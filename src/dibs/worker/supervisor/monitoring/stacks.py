@@ -4,8 +4,6 @@ An executor is first asked to report its runs. If it is stuck in C code, it is a
 answers to operators are part of the worker's status for a few seconds.
 """
 
-from __future__ import annotations
-
 import linecache
 import math
 import re

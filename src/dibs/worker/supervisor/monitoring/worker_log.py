@@ -1,7 +1,5 @@
 """A worker's log of its jobs: one event per line, as a fixed sentence plus fields. Arguments are never logged."""
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Iterable
@@ -12,6 +10,8 @@ from dibs.model.message import Delivery, Message
 from dibs.outcome import Cancelled, Dead, Done, Outcome, RetryIn
 from dibs.text.commands import command
 from dibs.text.logformat import TextFormatter, one_line
+lazy from dibs.worker.jsonlog import log_as_json
+lazy from dibs.worker.shared_pipe import keep_lines_whole
 
 log = logging.getLogger("dibs.worker")
 #: The length of a period in seconds, and the maximum number of jobs per period that get their own line.
@@ -54,16 +54,12 @@ def report(delivery: Delivery, outcome: Outcome) -> None:
 def configure_logging(app: str, url: str | None, *, as_json: bool) -> None:
     """Send the supervisor's log to standard error."""
     if as_json:
-        from dibs.worker.shared_pipe import keep_lines_whole  # noqa: PLC0415
-
         keep_lines_whole()
     handler = logging.StreamHandler()
     handler.setFormatter(TextFormatter())
     logging.basicConfig(level=logging.INFO, handlers=[handler])
     suggest_commands(app, url)
     if as_json:
-        from dibs.worker.jsonlog import log_as_json  # noqa: PLC0415
-
         log_as_json()
 
 

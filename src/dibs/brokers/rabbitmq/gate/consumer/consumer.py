@@ -1,7 +1,5 @@
 """Adds gated jobs to a consumer. Until the gate is in use, it opens no connection and needs no permission for it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -9,7 +7,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 from pika import exceptions
@@ -38,9 +35,7 @@ from dibs.model.message import Delivery, Message, now_ms
 from dibs.model.pauses import in_force, mark_pause_delay, next_check, split_paused
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn
 from dibs.schedules.registrations import Registration
-
-if TYPE_CHECKING:
-    from dibs.brokers.rabbitmq.gate.consumer.participant import Participant
+lazy from dibs.brokers.rabbitmq.gate.consumer.participant import Participant
 
 #: With `ledger=off`, the pause between searches for the gate. It grows only while the server refuses them.
 _SEARCH = Backoff(first=5.0, limit=600.0, jitter=False)
@@ -231,8 +226,6 @@ class GatedConsumer(RabbitConsumer):
 
     def _join(self) -> Participant:
         if self._participant is None:
-            from dibs.brokers.rabbitmq.gate.consumer.participant import Participant  # noqa: PLC0415 -- most apps never need it
-
             receiver = self._receiver
             health = GateHealth(
                 {} if receiver.presence is None else receiver.presence.errors, receiver.link, self._mailbox

@@ -3,8 +3,6 @@
 The gate works if a leader of its protocol sends orders. Without orders, an error of its two connections is the cause.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -4,8 +4,6 @@ An end is reported after its retry or dead letter, its ledger entry, its `on_dea
 flows are confirmed. The outcome of a lost job waits until the leader says whether the worker still has that job.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -3,13 +3,11 @@
 A namespace without a gate has no job that could be changed, so its workers do nothing and know nothing of each other.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+lazy from concurrent.futures import Future
 
 import msgspec
 from msgspec.structs import replace
@@ -24,11 +22,7 @@ from dibs.model.message import Message
 from dibs.schedules.live_workers import tags_of
 from dibs.schedules.registrations import Registration
 from dibs.schedules.task_catalog import unpack_catalog
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
-
-    from dibs.brokers.rabbitmq.gate.consumer.participant import Participant
+lazy from dibs.brokers.rabbitmq.gate.consumer.participant import Participant
 
 #: An answer is split after this many bytes. Amazon MQ allows messages of 512 KiB by default.
 _ANSWER_BYTES = 256 * 1024

@@ -1,7 +1,5 @@
 """The connection on which a worker, a move or a purge receives orders and sends reports."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A worker's side of the protocol: which orders it accepts, and what it reports. It outlives connections."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Iterable

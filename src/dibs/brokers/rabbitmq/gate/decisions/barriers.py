@@ -4,8 +4,6 @@ The leader sends a numbered barrier to the queue of jobs, and another to the log
 read everything that was in front of them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 

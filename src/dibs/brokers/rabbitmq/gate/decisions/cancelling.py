@@ -1,7 +1,5 @@
 """Cancels the leader's jobs. A waiting job ends at once, and the workers of a running one are told."""
 
-from __future__ import annotations
-
 from dibs.brokers.rabbitmq.gate.decisions.lifecycle import JobLifecycle
 from dibs.brokers.rabbitmq.gate.flows.state import FlowState
 from dibs.brokers.rabbitmq.gate.leader.backlog import BacklogJob

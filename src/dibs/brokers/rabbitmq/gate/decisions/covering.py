@@ -4,8 +4,6 @@ The report of a run can overtake the record of its fan-out. So the keys of such 
 stay in use until a barrier has shown that the record is read.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Container, Iterable
 from functools import partial

@@ -4,8 +4,6 @@ A retry can arrive after the report of its run. So a key stays closed after each
 the retry is read.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from functools import partial

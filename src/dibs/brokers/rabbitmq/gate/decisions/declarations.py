@@ -1,7 +1,5 @@
 """Finds the declaration that counts for each task and queue, and tells every worker its `Standing`."""
 
-from __future__ import annotations
-
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry
 from dibs.brokers.reconciling import Precedence, mark_disputed
 from dibs.schedules.task_catalog import TaskEntry, unpack_catalog

@@ -4,8 +4,6 @@ It keeps those with `on_lost="stop"`, and their keys, until their runs must have
 of its departure stay unacknowledged meanwhile, so that the next leader waits too.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers

@@ -1,7 +1,5 @@
 """Lets the leader's jobs wait, publishes them again, and ends them."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Admits new jobs in the order of their arrival, or merges them into a job with the same unique key."""
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from typing import Any
 

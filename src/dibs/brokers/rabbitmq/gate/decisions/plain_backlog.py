@@ -5,8 +5,6 @@ One round must show that the queue has no older job, and a later one that no wor
 shows that their copies are read.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from dibs.brokers.rabbitmq.gate.decisions.barriers import Barriers, Change

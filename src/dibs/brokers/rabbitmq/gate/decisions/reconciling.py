@@ -5,8 +5,6 @@ differs, every job is checked. At other times only those are checked whose keys 
 jobs of outdated producers.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field

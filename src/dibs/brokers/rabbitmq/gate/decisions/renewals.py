@@ -1,7 +1,5 @@
 """Publishes held jobs again: when they are old, often redelivered, or have come back from a lost worker."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 from msgspec.structs import replace

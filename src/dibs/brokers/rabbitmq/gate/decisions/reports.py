@@ -3,8 +3,6 @@
 A worker's newest report stays unacknowledged, so that the next leader knows the worker.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from dibs.brokers.rabbitmq.gate.decisions.covering import Covers

@@ -3,8 +3,6 @@
 A member of a flow changes only in this leader's memory. The next leader reads it from the log as it was.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The messages that the leader must publish and acknowledge after its decisions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -8,8 +8,6 @@ A new leader starts and merges nothing until it has taken over:
    the members of flows, the keys that pending jobs hold, and the pauses and rates of keys.
 """
 
-from __future__ import annotations
-
 from dibs.brokers.rabbitmq.gate.decisions.barriers import Barriers
 from dibs.brokers.rabbitmq.gate.decisions.step import LeaderStep
 from dibs.brokers.rabbitmq.gate.leader.worker_registry import WorkerRegistry

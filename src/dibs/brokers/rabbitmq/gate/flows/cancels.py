@@ -3,8 +3,6 @@
 The requests are in the control stream, so a new leader begins an unfinished cancel again.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import deque
 from collections.abc import Collection, Container, Iterator

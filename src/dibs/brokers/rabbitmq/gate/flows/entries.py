@@ -3,8 +3,6 @@
 An entry describes a job's present state, so a new leader can write all of them again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import islice
 

@@ -3,8 +3,6 @@
 A leader that cannot open the log still serves unique and limited jobs, and tries again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

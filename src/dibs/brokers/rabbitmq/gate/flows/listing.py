@@ -1,7 +1,5 @@
 """The leader's answers about whole flows. Members go out in pages, because no job starts while the leader reads."""
 
-from __future__ import annotations
-
 import sqlite3
 import zlib
 

@@ -4,8 +4,6 @@ The log and the ledger have only the ids. A name follows from the record alone, 
 matter. `queues/flow_batch.py` makes the id of each flow unique.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import sqlite3

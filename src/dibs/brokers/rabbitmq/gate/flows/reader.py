@@ -4,8 +4,6 @@ The log has lists of records, and the messages of leaders: barriers, crash count
 split into parts.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import islice

@@ -4,8 +4,6 @@ Every leader derives the same token for a member, so the workers' reports tell a
 has fanned out needs no worker, and ends here.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """`Flows` for RabbitMQ. Only the gate's leader has the state of flows, so it answers."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 from functools import partial

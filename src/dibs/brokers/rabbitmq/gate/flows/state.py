@@ -5,8 +5,6 @@ reads them again. A snapshot of the tables replaces them from time to time. A ne
 nothing until it has read the log up to its barrier.
 """
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from collections import deque

@@ -1,7 +1,5 @@
 """Answers questions from the leader's state: the counts of queues, the use of limits, why a job waits, and flows."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
 from itertools import chain

@@ -3,8 +3,6 @@
 Bodies and headers go to a temporary SQLite database. It creates its file only when it outgrows its cache.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from collections import OrderedDict

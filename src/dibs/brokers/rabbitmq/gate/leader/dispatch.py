@@ -1,7 +1,5 @@
 """Assigns waiting jobs to the workers that have room, and to moves and purges."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 

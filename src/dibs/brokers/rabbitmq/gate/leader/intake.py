@@ -3,8 +3,6 @@
 A consumer's prefetch cannot be raised, and the cost of an acknowledgement grows with the channel's held messages.
 """
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from collections.abc import Callable

@@ -7,8 +7,6 @@ as a *scout*. While the scout waits for any of those keys, no other job of that 
 Scouts share joint queues of fewer keys in turn, so those of many tenants do not move between two common limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dibs.brokers.rabbitmq.gate.leader.wait_queues import Rotation, WaitEntry, WaitQueue

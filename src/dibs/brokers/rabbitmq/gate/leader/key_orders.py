@@ -1,7 +1,5 @@
 """The unfinished jobs of each ordered key, in memory. Only the first one may start, whether or not it is due."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Stands for election as the gate's leader and, once elected, carries out the leader's decisions."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

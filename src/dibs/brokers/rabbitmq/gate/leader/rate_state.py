@@ -5,8 +5,6 @@ use, and the next leader treats each of its keys as just used up. With costs, a 
 It needs no connection and no clock.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping

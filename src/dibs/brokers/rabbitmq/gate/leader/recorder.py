@@ -1,7 +1,5 @@
 """Writes the leader's merges, cancels and flows to the ledger, and notifies the processes that await those jobs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 

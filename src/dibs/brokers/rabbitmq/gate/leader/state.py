@@ -4,8 +4,6 @@ This file routes the messages to the parts in `decisions/`, and fixes the order 
 and merges nothing until `decisions/takeover.py` is complete.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import assert_never
 

@@ -3,8 +3,6 @@
 Only a value's next job has a turn. So jobs that are blocked or cancelled cost their value no turns, and save it none.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Mapping
 

@@ -6,8 +6,6 @@ that waits for its rate or for the end of a pause is a full key with a timer. A 
 key's order is in no wait queue, and neither is a job of a stopped task. For several limits, see `joint_queues.py`.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

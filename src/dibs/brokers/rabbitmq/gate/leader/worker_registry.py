@@ -3,8 +3,6 @@
 A worker holds the jobs in its newest report, and those in the orders above that report's `seen`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The task, arguments and options with which a job was enqueued, as far as its ledger entries show them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

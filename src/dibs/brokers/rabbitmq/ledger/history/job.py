@@ -1,7 +1,5 @@
 """Decides which ledger entries belong to a job's current life, and passes them to the parts of its history."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dibs.brokers.rabbitmq.ledger.entries import (

@@ -1,7 +1,5 @@
 """The state of a job, from its outcomes: the newest retry decides how it waits, and the first end how it ended."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dibs.brokers.rabbitmq.ledger.entries import Settled

@@ -3,8 +3,6 @@
 A run is lost if it began, and something later than its beginning is known but not its end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any
 

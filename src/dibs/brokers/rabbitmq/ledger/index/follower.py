@@ -5,8 +5,6 @@ first request, the follower reads the stream until it is closed. It has a connec
 keep the I/O thread busy for a long time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ transaction, so a reader that is killed resumes exactly where it stopped. If two
 taken for dead), the later one finds an unexpected offset and gives up. This module does not read the stream.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

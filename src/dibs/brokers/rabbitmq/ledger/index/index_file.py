@@ -1,7 +1,5 @@
 """The index file's path, and the file lock that allows one writing process at a time."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib

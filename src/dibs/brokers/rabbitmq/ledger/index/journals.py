@@ -4,8 +4,6 @@ Readers follow the run that was opened last. If an earlier run turns out to have
 An outcome that ends the job names its run. If that run has no journal, the output of the earlier ones is void.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Collection, Iterable, Sequence

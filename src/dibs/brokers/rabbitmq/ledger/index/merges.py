@@ -1,7 +1,5 @@
 """The index's table of merged calls, which leads from the id of a call to the unique job that does its work."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Collection

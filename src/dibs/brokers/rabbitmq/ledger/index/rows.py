@@ -1,7 +1,5 @@
 """The stored form of a job's history: its columns in `dibs_jobs`, and extra fields in `dibs_index_beside`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

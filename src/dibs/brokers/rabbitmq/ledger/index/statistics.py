@@ -3,8 +3,6 @@
 It writes within the index's open transaction. A record that was sent twice counts twice.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ A queue's arguments win over a policy, except that the lower of two limits appli
 and its value, which outlasts `expires` and `message-ttl`, and the worker warns if either has vanished.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

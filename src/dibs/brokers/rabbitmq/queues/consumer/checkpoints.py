@@ -5,8 +5,6 @@ job writes that header to a queue of its own (`checkpoint_queues.py`). The mailb
 published: a renewal copies that one, and so leads to the same queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

@@ -1,7 +1,5 @@
 """`Consumer` for RabbitMQ. Runs on the worker's thread; `receiver.py` is its I/O side."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import contextlib
 import logging
@@ -36,6 +34,8 @@ from dibs.model.start_marks import MarkAnswer
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn
 from dibs.schedules.registrations import Registration
 from dibs.system.forks import PID
+lazy from dibs.brokers.rabbitmq.queues.consumer import flow_outcomes
+lazy from dibs.model.flows import membership_of
 
 _log = logging.getLogger("dibs.rabbitmq")
 
@@ -254,8 +254,6 @@ class RabbitConsumer:
             ]
         if not isinstance(outcome, FannedOut) and (FLOW not in message.headers or not _is_member(message)):
             return None if isinstance(outcome, Done | Cancelled) else replacement_of(message, outcome, self._worker)
-        from dibs.brokers.rabbitmq.queues.consumer import flow_outcomes  # noqa: PLC0415 -- most apps never need it
-
         first = flow_outcomes.prepare(hold, message, outcome, self._worker)
         self._on_flow_outcome(hold)
         return first
@@ -399,8 +397,6 @@ class RabbitConsumer:
 
 
 def _is_member(message: Message) -> bool:
-    from dibs.model.flows import membership_of  # noqa: PLC0415 -- most apps never need it
-
     return membership_of(message.headers) is not None
 
 

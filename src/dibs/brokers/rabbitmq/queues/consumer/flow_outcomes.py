@@ -4,8 +4,6 @@ The record of an end comes last, after the dead letter, the ledger entry and the
 the job does not run again, so a crash would lose whatever is still missing.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial

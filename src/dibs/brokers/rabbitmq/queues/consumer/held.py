@@ -4,8 +4,6 @@ A delivery tag dies with its channel. A `HeldMessage` survives, and gets a new t
 is also the delivery's receipt.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 

@@ -5,8 +5,6 @@ at a time, which keeps them in order. A checkpoint or an outcome waits until the
 the job's next run builds on them.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

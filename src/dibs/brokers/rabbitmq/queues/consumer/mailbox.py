@@ -3,8 +3,6 @@
 A delivery arrives, is taken by the worker, and leaves when the worker settles it. Every method is thread-safe.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 import time

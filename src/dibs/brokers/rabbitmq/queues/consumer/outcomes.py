@@ -4,8 +4,6 @@ A record costs the same for one outcome as for a hundred, so outcomes accumulate
 the consumer's I/O thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

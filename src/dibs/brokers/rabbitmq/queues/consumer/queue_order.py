@@ -1,7 +1,5 @@
 """Decides which queue delivers next: in turns, or in a strict order. Runs on the consumer's I/O thread."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Sequence

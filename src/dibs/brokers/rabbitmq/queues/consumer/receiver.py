@@ -3,8 +3,6 @@
 Deliveries reach the worker's thread through `mailbox.py`. Their outcomes go to `settlement.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

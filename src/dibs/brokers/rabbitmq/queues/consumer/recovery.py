@@ -8,8 +8,6 @@ at 0.
 A job with `on_lost="stop"` is always requeued as a copy, because a redelivery means that a lost run may go on.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage, Key

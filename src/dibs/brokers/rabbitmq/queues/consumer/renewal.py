@@ -8,8 +8,6 @@ Renewal also bounds the server's disk use: before 4.3, a quorum queue keeps its 
 unacknowledged message on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

@@ -3,8 +3,6 @@
 Runs on the consumer's I/O thread, and publishes through the producer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

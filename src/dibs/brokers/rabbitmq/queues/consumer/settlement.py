@@ -4,8 +4,6 @@ An outcome takes three steps: publish the retry or dead letter (`retry_publisher
 (`outcomes.py`), acknowledge. Runs on the consumer's I/O thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import logging

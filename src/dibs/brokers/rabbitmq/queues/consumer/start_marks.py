@@ -7,8 +7,6 @@ tests and stores the mark. It uses the consumer's connection, which no alarm blo
 A mark has no message, so the only policy key that affects it is `expires`. Marks are renewed while their jobs run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

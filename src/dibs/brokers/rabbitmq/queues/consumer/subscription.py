@@ -4,8 +4,6 @@ The server refuses a consumer by closing its channel, and a queue whose node is 
 With one channel per queue, neither affects the other queues. An unavailable queue is retried.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

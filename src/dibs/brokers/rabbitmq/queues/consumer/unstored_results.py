@@ -4,8 +4,6 @@ An outcome is stored in the background. Jobs that are faster than that would pil
 of them would run again if the worker died.
 """
 
-from __future__ import annotations
-
 from dibs.brokers.rabbitmq.queues.consumer.held import HeldMessage
 
 #: Only a result above this size counts, so the usual jobs cost no bookkeeping.
