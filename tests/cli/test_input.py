@@ -144,7 +144,7 @@ def test_a_line_is_sent_while_the_pipe_stays_open_and_an_error_says_what_was_sen
     assert b"up to line 2.\ndibs: Line 3 is not UTF-8" in err
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"], ids=ascii)
 def test_lines_are_read_however_they_were_saved_and_split(tmp_path, monkeypatch, encoding, end):
     monkeypatch.setattr("dibs.cli.input.lines._CHUNK_BYTES", 5)
@@ -153,6 +153,13 @@ def test_lines_are_read_however_they_were_saved_and_split(tmp_path, monkeypatch,
 
     with (tmp_path / "file").open("rb") as file:
         assert [line for batch in read_lines(file.fileno(), longest=20) for line in batch] == lines
+
+
+def test_bytes_that_only_look_like_utf_16_are_refused(tmp_path):
+    (tmp_path / "file").write_bytes(b"a\0bcd\0")  # as from find -print0
+
+    with (tmp_path / "file").open("rb") as file, pytest.raises(BadArguments, match="Line 1 is not UTF-8"):
+        list(read_lines(file.fileno(), longest=20))
 
 
 def test_reading_lines_takes_flat_memory(tmp_path):

@@ -2,19 +2,14 @@
 
 import codecs
 import io
+import json
 import os
 from collections.abc import Iterator
+from typing import cast
 
 from dibs.errors import BadArguments
 
 _CHUNK_BYTES = 64 * 1024
-#: UTF-32 comes first: its little-endian mark begins like that of UTF-16.
-_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 
 
 def read_lines(descriptor: int, *, longest: int) -> Iterator[list[str]]:
@@ -46,15 +41,11 @@ def read_lines(descriptor: int, *, longest: int) -> Iterator[list[str]]:
 def _decode(descriptor: int) -> Iterator[str]:
     """Yield the text with Unix line ends, and with NUL in place of invalid bytes."""
     chunk = os.read(descriptor, _CHUNK_BYTES)
-    encoding = next((name for mark, name in _MARKS if chunk.startswith(mark)), "utf-8")
-    codecs.register_error("dibs-nul", _as_nul)
+    # These two names stand for a byte order mark. Its other answers are guesses.
+    encoding = found if (found := json.detect_encoding(chunk)) in {"utf-16", "utf-32"} else "utf-8"
+    codecs.register_error("dibs-nul", lambda error: ("\0", cast("UnicodeDecodeError", error).end))
     decoder = io.IncrementalNewlineDecoder(codecs.getincrementaldecoder(encoding)("dibs-nul"), translate=True)
     while chunk:
         yield decoder.decode(chunk)
         chunk = os.read(descriptor, _CHUNK_BYTES)
     yield decoder.decode(b"", final=True)
-
-
-def _as_nul(error: UnicodeError) -> tuple[str, int]:
-    assert isinstance(error, UnicodeDecodeError)
-    return "\0", error.end
