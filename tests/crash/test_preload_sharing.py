@@ -157,56 +157,35 @@ def test_an_app_that_can_be_imported_only_once_still_runs_its_jobs(tmp_path):
 
 LISTENS = "held = socket.create_server('\\0' + os.environ['NAMESPACE'], family=socket.AF_UNIX)"
 POOL = """
-import contextlib, fcntl, socket, sqlite3
+import fcntl, socket
 {holding}
 pool = [socket.create_connection({address!r})]
-databases = [sqlite3.connect("own.db")]
-app.on_start(lambda: {hook})
-app.on_stop(lambda: note("stopped", os.getppid()))
+app.on_start(lambda: note("started"))
 
 def look():
-    pool[:] = pool or [socket.create_connection({address!r})]
     pool[0].sendall(b"who\\n")
     return int(pool[0].recv(100))
 """
-DROPS = "(pool.clear(), databases.clear())"
 
 
 @pytest.mark.parametrize(
-    ("holding", "hook", "warning"),
+    "holding",
     [
-        (LISTENS, DROPS, "closed in each executor.*import_error=OSError.*in use"),
-        (f"with contextlib.suppress(OSError): {LISTENS}", "None", FALLBACK),
-        (
-            "fcntl.flock(held := open('lock', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB)",
-            DROPS,
-            "closed in each executor.*import_error=BlockingIOError",
-        ),
-        (
-            "fcntl.flock(held := open('lock', 'w'), fcntl.LOCK_EX)",
-            DROPS,
-            "closed in each executor.*import_error=no end after",
-        ),
-        (
-            LISTENS,
-            f"{DROPS} and databases.extend(sqlite3.connect('own.db') for _ in range(99))",
-            "closed in each executor",
-        ),
-        ("", DROPS, FALLBACK),
+        LISTENS,
+        "fcntl.flock(held := open('lock', 'w'), fcntl.LOCK_EX | fcntl.LOCK_NB)",
+        "fcntl.flock(held := open('lock', 'w'), fcntl.LOCK_EX)",
     ],
-    ids=["listens", "listens if it can", "locks", "waits for a lock", "reconnects", "neither"],
+    ids=["listens", "locks", "waits for a lock"],
 )
-def test_an_import_with_a_connection_is_forked_only_if_a_second_one_fails(tmp_path, holding, hook, warning):
+def test_an_import_with_a_connection_that_cannot_run_twice_gets_one_executor_at_a_time(tmp_path, holding):
     with serving(("127.0.0.1", 0)) as server:
-        shop = Shop(tmp_path, POOL.format(holding=holding, hook=hook, address=server.server_address))
+        shop = Shop(tmp_path, POOL.format(holding=holding, address=server.server_address))
 
         seen, log = run_jobs(shop, 3, "--preload", "-p", "3")
 
     assert len(set(seen)) == 3
-    (line,) = [line for line in log.splitlines() if "WARNING" in line]
-    assert re.search(warning, line)
-    assert "Traceback" not in log
-    assert len({event.key for event in shop.events("stopped")}) == 1, "only the supervisor's children run stop hooks"
+    assert FALLBACK in log
+    assert {event.pid for event in shop.events("started")} <= {event.pid for event in shop.events("import")}
 
 
 def test_a_worker_that_stops_while_its_template_forks_warns_of_no_background_process(tmp_path):
@@ -221,48 +200,26 @@ def test_a_worker_that_stops_while_its_template_forks_warns_of_no_background_pro
     assert "WARNING" not in worker.log
 
 
-@pytest.mark.parametrize(
-    ("hook", "left"),
-    [
-        ("None", "connection to .*own.db; connection to port"),
-        ("pool.clear()", r"connection to .*own\.db$"),
-        (f"(look(), {DROPS}) and None", "BrokenPipeError"),
-    ],
-    ids=["unrelated", "drops one", "uses it first"],
-)
-def test_a_connection_that_no_hook_drops_stays_with_the_only_executor(tmp_path, hook, left):
-    with serving(("127.0.0.1", 0)) as server:
-        shop = Shop(tmp_path, POOL.format(holding=LISTENS, hook=hook, address=server.server_address))
-        shop.enqueue(3)
-
-        with shop.worker("--preload", "-p", "2") as worker:
-            jobs = shop.wait_for("job", 3)
-            until(lambda: "the others continue" in worker.log)
-
-    assert {job.pid for job in jobs} == {shop.events("import")[0].pid}
-    assert re.search(f"only one executor can start.*after_on_start={left}", worker.log, re.MULTILINE)
-
-
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
-def test_a_pool_that_a_hook_drops_without_closing_it_allows_the_fork(tmp_path, postgres_world, driver):
+def test_a_pool_that_the_import_closes_allows_the_fork(tmp_path, postgres_world, driver):
     url = f"postgresql+{driver}://" + postgres_world.url.partition("://")[2].partition("?")[0]
     source = f"""
 import socket, sqlalchemy
 {LISTENS}
 engine = sqlalchemy.create_engine({url!r})
-app.on_start(lambda: engine.dispose(close=False))
 
 def look():
     with engine.connect() as connection:
         return connection.scalar(sqlalchemy.text("SELECT pg_backend_pid()"))
 
 look()
+engine.dispose()
 """
 
     seen, log = run_jobs(Shop(tmp_path, source), 3, "--preload", "-p", "3")
 
     assert len(set(seen)) == 3
-    assert "closed in each executor" in log
+    assert "WARNING" not in log
 
 
 def test_logs_metrics_servers_and_files_do_not_prevent_the_fork(tmp_path):
@@ -375,8 +332,8 @@ SEEDINGS = {
     ),
     "listening": (
         f"random.seed(7); generators['own'] = random.Random(); {LISTENS}",
-        set(),
-        True,
+        {"random"},
+        False,
         "random,random.Random",
     ),
     "any port": ("random.seed(7); metrics = socket.create_server(('127.0.0.1', 0))", {"random"}, False, "random"),

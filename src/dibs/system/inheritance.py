@@ -8,14 +8,13 @@ import socket
 import stat
 import sys
 from _socket import socket as _raw_socket  # gevent does not patch it
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 lazy import fcntl
 
 _TABLE = Path("/proc/self/fd")
-_DETAILS = Path("/proc/self/fdinfo")
 #: The bits of a descriptor's flags that say whether it reads, writes or does both.
 _ACCESS = os.O_RDONLY | os.O_WRONLY | os.O_RDWR
 #: With this type, Python does not apply its default timeout to a descriptor, which would make it non-blocking.
@@ -40,32 +39,23 @@ class NewDescriptors:
     def __init__(self) -> None:
         self._old = {(status.st_dev, status.st_ino) for _, status in _list_open()}
 
-    def find_channels(self, *, without: Collection[int]) -> dict[int, str]:
+    def find_channels(self, *, without: Collection[int]) -> set[str]:
         """Describe each connection and pipe from which a process could read an answer that is meant for another.
 
         Datagram sockets, pipes that are only written, and a server's sockets are left out.
         """
-        found: dict[int, str] = {}
-        streams: dict[int, _Stream] = {}
+        found: set[str] = set()
+        streams: list[_Stream] = []
         for descriptor, status in self._list():
             if descriptor in without:
                 continue
             with suppress(OSError):  # another thread has closed it
                 if stat.S_ISFIFO(status.st_mode) and _flags(descriptor) & _ACCESS != os.O_WRONLY:
-                    found[descriptor] = "pipe"
+                    found.add("pipe")
                 elif stat.S_ISSOCK(status.st_mode) and (stream := _inspect(descriptor)) is not None:
-                    streams[descriptor] = stream
-        served = {stream.local for stream in streams.values() if stream.is_listening}
-        return found | {number: _describe(each) for number, each in streams.items() if each.local not in served}
-
-    def has_exclusive(self) -> bool:
-        """Tell whether one of them listens or has a write lock, so that a second process may fail to open it."""
-        for descriptor, status in self._list():
-            with suppress(OSError):  # another thread has closed it
-                stream = _inspect(descriptor) if stat.S_ISSOCK(status.st_mode) else None
-                if (stream and stream.is_listening) or " WRITE " in (_DETAILS / str(descriptor)).read_text():
-                    return True
-        return False
+                    streams.append(stream)
+        served = {stream.local for stream in streams if stream.is_listening}
+        return found | {_describe(each) for each in streams if each.local not in served}
 
     def separate_positions(self) -> None:
         """Give this process its own position in each file that it only reads. Call this after a fork."""
@@ -81,16 +71,6 @@ class NewDescriptors:
 
     def _list(self) -> list[tuple[int, os.stat_result]]:
         return [(each, status) for each, status in _list_open() if (status.st_dev, status.st_ino) not in self._old]
-
-
-def sever(descriptors: Collection[int]) -> Callable[[], list[int]]:
-    """Replace descriptors by a connection whose other end is closed. Return a function that lists the open ones."""
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        dead = os.fstat(ours.fileno())
-        for descriptor in descriptors:
-            os.dup2(ours.fileno(), descriptor, inheritable=False)
-    return lambda: [each for each, status in _list_open() if each in descriptors and os.path.samestat(status, dead)]
 
 
 def _list_open() -> Iterator[tuple[int, os.stat_result]]:

@@ -38,7 +38,7 @@ def main(descriptor: int, permits: int, *, is_template: bool) -> None:
     setup = link.set_up()
     template = None
     if is_template:
-        template = TemplateProcess(link, setup)
+        template = TemplateProcess(link)
     executor = _load(link, setup, template)
     if executor.find_async() is not None:
         serve_on_loop(executor)

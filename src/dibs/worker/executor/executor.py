@@ -82,15 +82,6 @@ def _hide_interruptions(gevent: Any) -> None:
         gevent.hub.Hub.NOT_ERROR += (JobInterrupted,)
 
 
-def find_async(app: Dibs, lifespan: Lifespan) -> str | None:
-    """Name a start or stop hook, a task or a consumer that needs an event loop."""
-    if (hook := lifespan.find_async()) is not None:
-        return f"the hook {name_of(hook)}"
-    names = [f"the task {task.name}" for task in app.tasks.values() if task.is_async]
-    names += [f"the consumer {name_of(each.function)}" for each in app.listeners.values() if each.is_async]
-    return names[0] if names else None
-
-
 class Executor:
     """The state and the steps that `pools/thread_pool.py` and `pools/asyncio_pool.py` share."""
 
@@ -120,7 +111,11 @@ class Executor:
 
     def find_async(self) -> str | None:
         """Name a start or stop hook, a task or a consumer that needs an event loop."""
-        return find_async(self._app, self.lifespan)
+        if (hook := self.lifespan.find_async()) is not None:
+            return f"the hook {name_of(hook)}"
+        names = [f"the task {task.name}" for task in self._app.tasks.values() if task.is_async]
+        names += [f"the consumer {name_of(each.function)}" for each in self._app.listeners.values() if each.is_async]
+        return names[0] if names else None
 
     async def start(self, after_hooks: Callable[[], None] = lambda: None) -> None:
         """Run the start hooks, and send `Ready` or `StartFailed` to the supervisor."""

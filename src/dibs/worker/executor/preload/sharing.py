@@ -27,9 +27,9 @@ def name_objects(objects: list[Any]) -> list[str]:
     return sorted(set(names.values()))
 
 
-def find_sqlite_files(objects: list[Any]) -> dict[int, str]:
-    """Describe the open SQLite connections to files, by id. A fork lacks their locks, and can corrupt a file."""
-    found = {}
+def find_sqlite_files(objects: list[Any]) -> set[str]:
+    """Describe the open SQLite connections to files. A fork lacks their locks, and can corrupt a file."""
+    found = set[str]()
     for connection in find_instances(objects, "sqlite3", "Connection"):
         sqlite3 = sys.modules["sqlite3"]
         try:
@@ -37,10 +37,10 @@ def find_sqlite_files(objects: list[Any]) -> dict[int, str]:
         except sqlite3.ProgrammingError:
             continue  # it is closed, or only another thread may use it
         except sqlite3.Error:
-            found[id(connection)] = "connection to SQLite"
+            found.add("connection to SQLite")
         else:
             if paths := [os.fsdecode(path) for _, _, path in rows if path]:
-                found[id(connection)] = f"connection to {', '.join(paths)}"
+                found.add(f"connection to {', '.join(paths)}")
     return found
 
 

@@ -1,8 +1,7 @@
 """The template of `--preload`: a process that has imported the app, runs no job, and forks executors on request.
 
 A request is the new executor's socket and permits. The executor answers on that socket with its pid.
-If executors would share a connection or a seed, the template answers `NO_FORK` and becomes the executor itself,
-unless an experiment shows that no second executor could import the app.
+If executors would share a connection or a seed, the template answers `NO_FORK` and becomes the executor itself.
 `supervisor/executors/template.py` is the other side.
 """
 
@@ -19,27 +18,17 @@ from typing import Any, NoReturn
 
 from dibs.app import Dibs
 from dibs.system.forking import NO_FORK, PID, fork_sibling, rename_process
-from dibs.system.inheritance import NewDescriptors, sever
+from dibs.system.inheritance import NewDescriptors
 from dibs.worker.executor.ipc import SupervisorLink
 from dibs.worker.executor.own_code import OwnCode
 from dibs.worker.executor.preload import seeds, sharing
-from dibs.worker.executor.preload.experiments import SecondImport, try_hooks
 from dibs.worker.executor.stop_signals import keeping_stop_handlers
-from dibs.worker.frames import Setup
 
 _NAME = "dibs-template"
 _THREADS = "the import left threads running, which executors lack with --preload; start them in on_start threads=%s"
 _CONNECTIONS = (
     "the import left connections open, so each executor imports the app itself despite --preload; "
     "close them at the end of the import, or open them in on_start open=%s"
-)
-_NOT_DROPPED = (
-    "the import left connections open, cannot run twice, and on_start does not drop them, so only one executor can "
-    "start; close them at the end of the import open=%s import_error=%s after_on_start=%s"
-)
-_SEVERED = (
-    "the import left connections open and cannot run twice, so they are closed in each executor with --preload; "
-    "open them again in on_start open=%s import_error=%s"
 )
 _SEEDED = (
     "the import seeded or created random generators, so each executor imports the app itself despite --preload; "
@@ -60,7 +49,7 @@ _BUFFERED = io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom
 class TemplateProcess:
     """Create it before the app is imported."""
 
-    def __init__(self, link: SupervisorLink, setup: Setup) -> None:
+    def __init__(self, link: SupervisorLink) -> None:
         self._link = link
         self._executor_name = rename_process(_NAME)
         self._poll = vars(select)["poll"]
@@ -71,33 +60,26 @@ class TemplateProcess:
         #: The buffered files that the import has left open.
         self._files: list[Any] = []
         self._log_handlers: list[tuple[Any, str]] = []
-        self._databases: dict[int, str] = {}
+        self._databases: set[str] = set()
         #: The generators that only another import sets correctly.
         self._generators: list[str] = []
-        self._second_import = SecondImport(setup)
-        self._import_error = ""
-        self._has_forked = False
 
     def serve(self, app: Dibs) -> None:
         """Fork executors. This returns only in an executor, whose link is then its own."""
-        self._second_import.note_end_of_first()
         warnings = self._prepare(app)
         while True:
             descriptor, permits = self._link.wait_for_descriptors(2)
             sharing.disconnect_log_handlers(self._log_handlers)
             # Each time, because a thread may have opened one.
             channels = self._descriptors.find_channels(without=(descriptor, permits))
-            if not self._may_fork(app, channels):
+            if not self._may_fork(channels):
                 self._become_executor(descriptor, permits)
                 return
             while warnings:
                 self._link.warn(*warnings.pop())
             if self._fork():
-                if channels:
-                    sever(channels)
                 self._begin_executor(descriptor, permits)
                 return
-            self._has_forked = True
             close(descriptor)
             close(permits)
 
@@ -129,24 +111,13 @@ class TemplateProcess:
         gc.freeze()  # a collection writes to each object that it visits, which would copy the shared pages
         return [(text, ",".join(names)) for text, names in found.items() if names]
 
-    def _may_fork(self, app: Dibs, channels: dict[int, str]) -> bool:
-        """Decide whether to fork, and warn of the consequences. An import of its own is safest for an executor."""
-        connections = "; ".join(sorted({*self._databases.values(), *channels.values()}))
+    def _may_fork(self, channels: set[str]) -> bool:
+        """Tell whether executors would share nothing, or else warn that each imports the app itself."""
+        connections = "; ".join(sorted(self._databases | channels))
         if not connections and not self._generators:
             return True
-        if not self._import_error and self._descriptors.has_exclusive():
-            self._import_error = self._second_import.find_error()
-        if not self._import_error:
-            self._link.warn(*((_CONNECTIONS, connections) if connections else (_SEEDED, ",".join(self._generators))))
-            return False
-        if connections:
-            _flush(self._files)
-            # One that appears after the first fork belongs to a thread, which executors lack.
-            if not self._has_forked and (left := try_hooks(app, channels, self._databases)):
-                self._link.warn(_NOT_DROPPED, connections, self._import_error, left)
-                return False
-            self._link.warn(_SEVERED, connections, self._import_error)
-        return True
+        self._link.warn(*((_CONNECTIONS, connections) if connections else (_SEEDED, ",".join(self._generators))))
+        return False
 
     def _become_executor(self, descriptor: int, permits: int) -> None:
         """Continue as the requested executor, on the template's own link."""
