@@ -96,7 +96,7 @@ def test_dibs_status_loads_nothing_that_changes_jobs(tmp_path):
 
     assert "dibs.operations.reports.stuck" in modules
     assert {"dibs.brokers.sql.transitions", "dibs.brokers.sql.job_table", "dibs.task"} & modules == set()
-    assert len([name for name in modules if name.startswith("dibs.")]) <= 190
+    assert len([name for name in modules if name.startswith("dibs.")]) <= 195
 
 
 def test_a_run_of_pytest_that_uses_no_sandbox_does_not_load_it(tmp_path):

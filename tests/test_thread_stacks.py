@@ -44,7 +44,7 @@ gc.collect()
 print(gc.isenabled())
 """
 READERS = {
-    "brokers.sqlite.storage.deadlocks": ("is_only_thread", ""),
+    "brokers.sqlite.storage.forking": ("_is_only_thread", ""),
     "embedded.recycling": ("is_replacement", ""),
     "system.fork_guard": ("_must_wait", ""),
     "worker.executor.runs.leftovers": ("_is_in_anyio_thread", "None"),

@@ -203,3 +203,22 @@ def test_reading_a_job_before_the_commit_names_the_transaction(project, settings
     """)
 
     assert found.split() == ["True", "False"]
+
+
+@pytest.mark.parametrize("option", ["'database': 'default'", "'url': f\"sqlite:///{database['NAME']}?share=1\""])
+def test_a_read_inside_a_write_transaction_on_the_same_file_never_asks_for_the_lock(project, option):
+    project.configure(f"backend['OPTIONS'] = {{{option}}}")
+    project.manage("migrate", "--run-syncdb")
+
+    found = project.shell("""
+        from django.db import connection
+        from dibs.brokers.sqlite.storage import transactions
+        job = double.enqueue(1)
+        app.queue("new")
+        with transaction.atomic():
+            connection.cursor().execute("CREATE TABLE mine (x)")
+            transactions.take_write_lock = None
+            print(job.status(), "new" in [queue.name for queue in app.control.queues()])
+    """)
+
+    assert found.split() == ["ready", "True"]

@@ -21,6 +21,7 @@ from dibs import (
     UnknownQueue,
     UnknownSchedule,
 )
+from dibs.process.deadlines import within
 from dibs.schedules.changes import Put
 from tests.schedules.stage import START, history, on, stage_fixture, stored  # noqa: F401
 
@@ -271,8 +272,8 @@ def test_a_worker_that_cannot_get_the_lock_does_not_tick(stage, monkeypatch):
         connection.execute("BEGIN IMMEDIATE")
         with pytest.raises(BrokerBusy):
             scheduler.poll()
-        with pytest.raises(BrokerBusy, match="own open transaction"):
-            app.schedules.pause("note")
+        with pytest.raises(BrokerBusy, match="open transaction"):
+            within(0, lambda: app.schedules.pause("note"))
         assert history(app) == []
     scheduler.poll()
 

@@ -64,6 +64,8 @@ class Reading(NamedTuple):
 
 #: Set for the duration of such a read.
 READ_ON: ContextVar[Reading | None] = ContextVar("dibs_read_on", default=None)
+#: During a read in any of the application's transactions: their drivers' connections, also to other databases.
+IN_TRANSACTION: ContextVar[Sequence[object]] = ContextVar("dibs_in_transaction", default=())
 
 #: The states that can be purged.
 PurgeState = Literal["ready", "delayed"]

@@ -11,7 +11,17 @@ from contextlib import closing, suppress
 from contextvars import copy_context
 from typing import Any, Literal, Protocol
 
-from dibs.brokers.contract import READ_ON, Broker, CancelAnswer, Merged, PurgeState, QueueInfo, Reading, ignore_batch
+from dibs.brokers.contract import (
+    IN_TRANSACTION,
+    READ_ON,
+    Broker,
+    CancelAnswer,
+    Merged,
+    PurgeState,
+    QueueInfo,
+    Reading,
+    ignore_batch,
+)
 from dibs.client.guard import guarded
 from dibs.errors import BrokerBusy, UnknownQueue, UsageError
 from dibs.model.message import Message
@@ -41,6 +51,10 @@ class FrameworkTransaction(Protocol):
 
     def lend(self) -> object | None:
         """Return the connection, if the jobs are in its database and the calling thread may use it."""
+        ...
+
+    def drivers(self) -> Sequence[object]:
+        """Return the drivers' connections that have these transactions."""
         ...
 
     def has_job(self, job_id: str, /) -> bool:
@@ -221,10 +235,10 @@ class DeferredBroker:
 
 @guarded
 def _read_in[T](transaction: FrameworkTransaction, read: Callable[[], T], *, is_optional: bool = False) -> T:
-    if (connection := transaction.lend()) is None:
-        return read()
     context = copy_context()
-    context.run(READ_ON.set, Reading(connection, is_optional))
+    context.run(IN_TRANSACTION.set, transaction.drivers())
+    if (connection := transaction.lend()) is not None:
+        context.run(READ_ON.set, Reading(connection, is_optional))
     return context.run(read)
 
 

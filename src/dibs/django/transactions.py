@@ -180,6 +180,10 @@ class Transaction:
         connection: Any = self._store and self._store.connection
         return connection if connection is not None and connections[connection.alias] is connection else None
 
+    def drivers(self) -> list[object]:
+        """Return the drivers' connections that have these transactions."""
+        return [block.connection.connection for block in self._blocks]
+
     def has_job(self, job_id: str) -> bool:
         """Tell whether this transaction enqueues the job."""
         return any((write := block.jobs.get(job_id)) and not write.is_dropped for block in self._blocks)

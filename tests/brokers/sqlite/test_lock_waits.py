@@ -1,4 +1,4 @@
-"""A producer waits for the locks of other connections, and never for those of its own thread."""
+"""A producer waits for the locks of other connections, and a timeout names those of its own program."""
 
 import sqlite3
 import threading
@@ -36,6 +36,13 @@ def task(app):
     return app.task(invoice)
 
 
+@pytest.fixture
+def hasty(tmp_path, connection):
+    """The same app with a short timeout."""
+    with closing(Dibs(f"sqlite:///{tmp_path}/shop.db?share=1", handover_timeout=0.2)) as app:
+        yield app
+
+
 def results(app):
     return sorted(int(outcome.result) for outcome in app.drain())
 
@@ -48,9 +55,10 @@ def test_enqueue_in_works_on_a_new_file_in_a_loop_over_a_query(app, task, connec
     assert results(app) == [1, 2, 3]
 
 
-def test_enqueue_names_its_own_query_that_blocks_a_new_file(app, task, connection):
+def test_enqueue_names_its_own_query_that_blocks_a_new_file(hasty, connection):
+    task = hasty.task(invoice)
     cursor = connection.execute(READ)
-    with pytest.raises(BrokerBusy, match="own unfinished query"):
+    with pytest.raises(BrokerBusy, match="unfinished query"):
         task.enqueue(0)
     assert cursor.fetchall() == [(1,), (2,), (3,)]
 
@@ -58,7 +66,7 @@ def test_enqueue_names_its_own_query_that_blocks_a_new_file(app, task, connectio
     for (order,) in connection.execute(READ):
         task.enqueue(order)
 
-    assert results(app) == [0, 1, 2, 3]
+    assert results(hasty) == [0, 1, 2, 3]
 
 
 def test_enqueue_in_after_a_plain_begin_survives_another_writer(app, task, connection, tmp_path):
@@ -74,19 +82,20 @@ def test_enqueue_in_after_a_plain_begin_survives_another_writer(app, task, conne
 
 
 @pytest.mark.parametrize("has_new_queue", [False, True])
-def test_enqueue_does_not_wait_behind_a_blocked_cancel(app, task, connection, monkeypatch, has_new_queue):
+def test_a_timeout_behind_a_blocked_cancel_names_our_transaction(hasty, connection, monkeypatch, has_new_queue):
+    task = hasty.task(invoice)
     job = task.enqueue(0)
     blocked, take = threading.Event(), transactions.take_write_lock
     monkeypatch.setattr(transactions, "take_write_lock", lambda own: (blocked.set(), take(own)))
 
     with ThreadPoolExecutor() as pool, connection:
         connection.execute(WRITE)
-        pool.submit(job.cancel)
+        cancelling = pool.submit(job.cancel)
         until(blocked.is_set)
         if has_new_queue:
-            app.queue("other")
-        with pytest.raises(BrokerBusy, match="own open transaction"):
+            hasty.queue("other")
+        with pytest.raises(BrokerBusy, match="open transaction"):
             task.enqueue(1)
+        assert "open transaction" in str(cancelling.exception())
 
-    assert job.status() == "cancelled"
-    assert results(app) == []
+    assert results(hasty) == [0]

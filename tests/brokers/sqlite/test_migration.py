@@ -13,6 +13,7 @@ from dibs.brokers import connect
 from dibs.brokers.sqlite.storage import migration
 from dibs.brokers.tables.schema import SCHEMA_VERSION
 from dibs.errors import BrokerBusy, StoreGone, StoreUnusable
+from dibs.process.deadlines import within
 from tests.conformance.flowing import Mill
 from tests.conformance.gated import Shop
 from tests.support import shapes
@@ -193,7 +194,7 @@ def test_a_read_inside_the_callers_write_transaction_names_the_command(older, ap
     with closing(sqlite3.connect(older.path)) as own:
         own.execute("BEGIN IMMEDIATE")
         with pytest.raises(BrokerBusy, match=r"must migrate .* run: dibs migrate$"):
-            app.job("old").status()
+            within(0, lambda: app.job("old").status())
 
     assert app.job("old").status() == "ready"
 

@@ -11,6 +11,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from dibs import BrokerBusy, Dibs, JobExists, StoreUnusable, UsageError
 from dibs.brokers.sqlite.storage import transactions
+from dibs.process.deadlines import within
 from tests.support.waiting import TIMEOUT, until
 from tests.support.worlds_sqlite import Process
 
@@ -49,6 +50,13 @@ def engine(path):
     engine = sqlalchemy.create_engine(f"sqlite:///{path}")
     yield engine
     engine.dispose()
+
+
+@pytest.fixture
+def hasty(path, connection):
+    """The same app with a short timeout."""
+    with closing(Dibs(f"sqlite:///{path}?share=1", handover_timeout=0.2)) as app:
+        yield app
 
 
 def results(app):
@@ -113,37 +121,23 @@ def test_an_object_without_a_transaction_is_refused_by_name(app, task, engine):
 
 
 @pytest.mark.parametrize("state", ["new file", "exclusive lock", "new queue", "in use"])
-def test_enqueue_does_not_wait_for_its_own_threads_transaction(app, task, connection, state):
+def test_an_enqueue_that_times_out_names_the_programs_own_transaction(hasty, connection, state):
+    task = hasty.task(invoice)
     if state in {"new queue", "in use"}:
         task.enqueue(0)
-        app.drain()
+        hasty.drain()
     if state == "new queue":
-        app.queue("other")
+        hasty.queue("other")
     connection.execute("BEGIN EXCLUSIVE" if state == "exclusive lock" else "BEGIN")
     connection.execute(WRITE)
 
-    with pytest.raises(BrokerBusy, match=r"this thread's own open transaction.*enqueue_in"):
+    with pytest.raises(BrokerBusy, match=r"open transaction.*enqueue_in"):
         task.enqueue(1)
     connection.commit()
     task.enqueue(2)
 
-    assert results(app) == [2]
+    assert results(hasty) == [2]
     assert connection.execute("SELECT * FROM orders").fetchall() == [(1,)]
-
-
-def test_the_only_thread_owns_a_connection_that_any_thread_may_use(tmp_path):
-    script = """
-import sqlite3
-broker.send([job("a")])
-connection = sqlite3.connect(broker.location, check_same_thread=False)
-connection.execute("BEGIN IMMEDIATE")
-try:
-    broker.send([job("a")])
-except Exception as error:
-    say(error)
-"""
-    with Process(f"sqlite:///{tmp_path}/dibs.db", script) as process:
-        assert "own open transaction" in process.heard()
 
 
 @pytest.fixture
@@ -154,15 +148,15 @@ def checked(monkeypatch):
     return event
 
 
-def test_a_thread_does_not_wait_behind_one_that_waits_for_its_transaction(app, task, connection, checked):
+def test_a_timeout_behind_a_thread_that_waits_for_our_transaction_names_it(app, task, connection, checked):
     task.enqueue(0)
 
     with ThreadPoolExecutor() as pool, connection:
         connection.execute(WRITE)
         pool.submit(task.enqueue, 1)
         until(checked.is_set)
-        with pytest.raises(BrokerBusy, match="own open transaction"):
-            task.enqueue(2)
+        with pytest.raises(BrokerBusy, match="open transaction"):
+            within(0, lambda: task.enqueue(2))
 
     assert results(app) == [0, 1]
 

@@ -86,7 +86,7 @@ class SqlBroker:
                 claims = self._app_scope.missing_claims(session.connection, names)
             if missing or claims:
                 self._unstored |= {name.removeprefix(self._prefix) for name in missing}
-                session.refuse_deadlock(is_thorough=True)
+                session.refuse_deadlock()
                 if not session.may_add_queues():
                     return
                 with session.write():

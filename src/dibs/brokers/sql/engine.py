@@ -163,8 +163,8 @@ class Session(Protocol):
         """Raise a `BrokerError` if the database was replaced. Writes check this by themselves."""
         return
 
-    def refuse_deadlock(self, *, is_thorough: bool) -> None:  # noqa: ARG002
-        """Raise `BrokerBusy` if a write would wait for the calling thread. A thorough check may be slow."""
+    def refuse_deadlock(self) -> None:
+        """Raise `BrokerBusy` if a write is known to wait for the calling thread."""
         return
 
     def may_add_queues(self) -> bool:

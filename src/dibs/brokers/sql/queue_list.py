@@ -34,7 +34,7 @@ def complete(session: Session) -> list[str]:
     if names and not session.may_add_queues():
         session.include_unlisted_queues()
     elif names:
-        session.refuse_deadlock(is_thorough=True)
+        session.refuse_deadlock()
         with session.write():
             add(session.connection, names)
     return names

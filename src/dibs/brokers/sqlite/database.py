@@ -11,6 +11,7 @@ from dibs.brokers.sqlite.group_commit import GroupCommit
 from dibs.brokers.sqlite.notifier import IdleWorkers, Waiters
 from dibs.brokers.sqlite.session import SqliteSession
 from dibs.brokers.sqlite.storage.deadlocks import refuse_reentry
+from dibs.brokers.sqlite.storage.errors import UNKNOWN_HOLDER
 from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerBusy, BrokerError, BrokerUnavailable
 from dibs.process.closing import close_with
@@ -63,7 +64,7 @@ class OpenDatabase:
         refuse_reentry(lending)
         with ensuring(lambda: release_if_held(lending)):
             if not lending.acquire(timeout=timeout if timeout < threading.TIMEOUT_MAX else -1):
-                raise BrokerBusy(f"Another thread is still waiting for {self.store.path}. Try again later.")
+                raise BrokerBusy(f"Another thread is still waiting for {self.store.path}. {UNKNOWN_HOLDER}")
             yield self._connection
 
     @contextmanager

@@ -21,6 +21,7 @@ from dibs.brokers.sqlite.enqueueing import Inserter, choose_inserter, insert_eac
 from dibs.brokers.sqlite.fast_path import FAULTS, INSERT_ONE, INSERTS, FastEnqueue
 from dibs.brokers.sqlite.notifier import IdleWorkers
 from dibs.brokers.sqlite.storage import deadlocks
+from dibs.brokers.sqlite.storage.errors import UNKNOWN_HOLDER
 from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerBusy, BrokerError, DibsError, HandoverUncertain
 from dibs.model.names import REMEMBERED_QUEUES
@@ -144,7 +145,8 @@ class GroupCommit:
                 ids=pending.jobs.ids,
             ) from None
         raise BrokerBusy(
-            f"Other threads of this process kept {self._store.path} busy for {self._timeout:g} s: nothing was stored."
+            f"Other threads kept {self._store.path} busy for {self._timeout:g} s: nothing was stored. "
+            + UNKNOWN_HOLDER
         )
 
     def _store_alone(self, pending: PendingWrite) -> bool:

@@ -1,6 +1,5 @@
 """One connection to a database file, as the SQL broker sees it. See `dibs.brokers.sql.engine.Session`."""
 
-import os
 import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -12,7 +11,6 @@ from dibs.brokers.sql.engine import Session
 from dibs.brokers.sqlite.liveness import Liveness, examine, snapshot_path
 from dibs.brokers.sqlite.notifier import CANCELS, IdleWorkers, Waiters, fifo_path
 from dibs.brokers.sqlite.storage import deadlocks, errors, space
-from dibs.brokers.sqlite.storage.locks import writers
 from dibs.brokers.sqlite.storage.store import Store
 from dibs.errors import BrokerError
 from dibs.ledger.snapshot import WorkerInfo
@@ -78,10 +76,8 @@ class SqliteSession(Session):
     def check(self) -> None:
         self._store.check(self._connection)
 
-    def refuse_deadlock(self, *, is_thorough: bool) -> None:
-        """Search the heap for the calling thread's transaction, if thorough or if this process has the write lock."""
-        if is_thorough or os.getpid() in writers(self._store.path):
-            deadlocks.refuse_deadlock(self._store.path)
+    def refuse_deadlock(self) -> None:
+        deadlocks.refuse_deadlock(self._store.path)
 
     def deleting[T](self, delete: Callable[[int], T], most: int) -> T:
         return space.deleting(self._connection, delete, most)

@@ -103,6 +103,6 @@ class CallerSessions:
 
 
 class _Session(PostgresSession):
-    def refuse_deadlock(self, *, is_thorough: bool) -> None:  # noqa: ARG002
+    def refuse_deadlock(self) -> None:
         """Refuse every write. Other transactions would wait for it until the application commits."""
         raise BrokerBusy(f"{self._database.location} cannot be changed inside the application's transaction.")

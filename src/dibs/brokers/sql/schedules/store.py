@@ -33,7 +33,7 @@ class SqlSchedules:
     def change(self, changes: Sequence[Change]) -> None:
         """Apply changes in one transaction."""
         with self._engine.session(checks_deadlock=True) as session:
-            session.refuse_deadlock(is_thorough=False)
+            session.refuse_deadlock()
             with session.write(size=len(changes) * 1024):
                 session.jobs.lock(session.connection, [lock_name(self._prefix)])
                 table = ScheduleTable(session.connection, self._prefix)

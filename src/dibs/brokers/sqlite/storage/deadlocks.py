@@ -1,30 +1,24 @@
 """Detects that a thread is about to wait for a lock that it holds itself.
 
-This happens when a program enqueues inside its own transaction on the same file, or when a signal handler or
-finalizer interrupts dibs. SQLite does not know threads, so the process's connection objects are examined. A wait is
-refused only if it cannot end.
+This happens when a signal handler or finalizer interrupts dibs, or when dibs reads for a framework's transaction on
+the same file. dibs does not know the program's other connections, so a wait for one of them ends with the timeout.
 """
 
-import gc
 import os
 import sqlite3
 import threading
 import weakref
-from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from dibs.brokers.contract import READ_ON
+from dibs.brokers.contract import IN_TRANSACTION
 from dibs.brokers.sqlite.fast_path import JobConnection
 from dibs.errors import BrokerBusy
 from dibs.system.blocking import is_held
-from dibs.system.thread_stacks import calls, innermost_frames
 
-#: Seconds that a send waits before it checks for a deadlock. The check walks the heap; most waits are far shorter.
+#: Seconds that a send waits before it checks for a deadlock. Most waits are far shorter.
 TIMEOUT = 0.25
-#: The only modules on the stack of a thread of dibs that is not running a task.
-_IDLE_MODULES = {"dibs", "threading", "queue", "contextlib"}
 _INTERRUPTED = (
     "A signal handler or finalizer interrupted this thread while dibs was using the database. Nothing was stored. "
     "Set a flag in the handler and call dibs after it has returned."
@@ -42,7 +36,6 @@ class OwnConnection(JobConnection):
         _own_connections[id(self)] = self
 
 
-#: Spares a signal handler the walk over the heap.
 _own_connections: weakref.WeakValueDictionary[int, OwnConnection] = weakref.WeakValueDictionary()
 
 
@@ -61,20 +54,11 @@ def refuse_deadlock(path: Path) -> None:
     for own in _own_connections.valuerefs():
         if (connection := own()) and connection.writer == threading.get_ident() and _is_writing(connection, path):
             raise Deadlock(_INTERRUPTED)
-    kinds = set(_with_subclasses(sqlite3.Connection)) - {OwnConnection}
-    announced = None if (reading := READ_ON.get()) is None else reading.connection.connection
-    for found in gc.get_referrers(*kinds):
-        if type(found) not in kinds or not (found is announced or _is_ours(found)):
-            continue
-        if _is_writing(found, path):
+    for lent in (each for each in IN_TRANSACTION.get() if isinstance(each, sqlite3.Connection)):
+        if _is_writing(lent, path) or blocks_wal(lent, path):
             raise Deadlock(
-                f"{path} is locked by this thread's own open transaction. Nothing was stored. Commit first, or "
-                "store the job in that transaction with app.enqueue_in(connection, [task.prepare(...)])."
-            )
-        if blocks_wal(found, path):
-            raise Deadlock(
-                f"dibs cannot switch {path} to WAL mode during this thread's own unfinished query or transaction. "
-                "Nothing was stored. Fetch all rows and commit first, or use app.enqueue_in()."
+                f"{path} is locked by this thread's own open transaction or unfinished query. Nothing was stored. "
+                "Fetch all rows and commit first."
             )
 
 
@@ -98,45 +82,6 @@ def file_of(connection: sqlite3.Connection) -> str:
     cursor = connection.cursor()
     cursor.row_factory = None
     return os.fsdecode(cursor.execute("PRAGMA database_list").fetchall()[0][2])
-
-
-def _with_subclasses(kind: type[object]) -> Iterator[type]:
-    yield kind
-    for subclass in kind.__subclasses__():
-        yield from _with_subclasses(subclass)
-
-
-def _is_ours(connection: sqlite3.Connection) -> bool:
-    """Tell whether no thread but the calling one can end a transaction on one of the program's connections."""
-    if not _is_usable(connection):
-        return False
-    if is_only_thread():
-        return True
-    answers: list[bool] = []  # `check_same_thread` cannot be read, only tried
-    other = threading.Thread(target=lambda: answers.append(_is_usable(connection)), name="dibs-probe")
-    with suppress(RuntimeError):  # no thread can be started
-        other.start()
-        other.join()
-    return answers == [False]
-
-
-def _is_usable(connection: sqlite3.Connection) -> bool:
-    try:
-        sqlite3.Connection.cursor(connection)
-    except sqlite3.ProgrammingError:  # closed, or bound to another thread
-        return False
-    return True
-
-
-def is_only_thread() -> bool:
-    """Tell whether no other thread is running the program's code."""
-    frames = innermost_frames()
-    frames.pop(threading.get_ident(), None)
-    for top in frames.values():
-        modules = {frame.f_globals.get("__name__", "").partition(".")[0] for frame in calls(top)}
-        if "dibs" not in modules or not modules <= _IDLE_MODULES:
-            return False
-    return True
 
 
 def _is_writing(connection: sqlite3.Connection, path: Path) -> bool:

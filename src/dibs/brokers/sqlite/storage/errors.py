@@ -14,6 +14,11 @@ from dibs.errors import BrokerBusy, BrokerError, StoreGone, StoreUnusable
 from dibs.process.interruptions import release_frames
 from dibs.text.commands import command, url_setting
 
+#: The advice if it is unknown who has a lock.
+UNKNOWN_HOLDER = (
+    "If this program has an open transaction or an unfinished query on the file, fetch all rows and commit first, or "
+    "store the job in that transaction with app.enqueue_in(). Otherwise try again later."
+)
 #: What happened and what to do, by SQLite's primary result code. The path is filled in.
 _TEXTS = {
     sqlite3.SQLITE_NOTADB: (
@@ -126,7 +131,7 @@ def translate(error: sqlite3.Error | OSError, path: Path) -> BrokerError:
         return StoreUnusable(_system_text(cause_of_system, path))
     name = getattr(error, "sqlite_errorname", "no code")
     if code in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}:
-        return BrokerBusy(f"{path} is locked by another program ({error}): nothing was stored. Try again later.")
+        return BrokerBusy(f"{path} is locked ({error}): nothing was stored. {UNKNOWN_HOLDER}")
     if text := _TEXTS.get(code):
         # Only if needed: building a command imports a module, which fails if no file can be opened.
         doctor = command("doctor", deep=True) if code == sqlite3.SQLITE_CORRUPT else ""

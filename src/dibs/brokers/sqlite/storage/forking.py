@@ -20,7 +20,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from dibs.brokers.sqlite.storage.deadlocks import is_only_thread
 from dibs.brokers.sqlite.storage.locks import writers
 from dibs.errors import StoreUnusable
 from dibs.process.interruptions import ensuring
@@ -28,6 +27,7 @@ from dibs.system.blocking import release_all
 from dibs.system.fork_guard import delaying_forks
 from dibs.system.forks import PerProcess, at_fork
 from dibs.system.locks import hold_read_lock
+from dibs.system.thread_stacks import calls, innermost_frames
 
 #: The read locks of a process with an open database: the file's suffix, the first byte and the length.
 #: Sources: SHARED_FIRST and SHARED_SIZE in SQLite's os.h, UNIX_SHM_DMS in its os_unix.c.
@@ -41,6 +41,8 @@ _LONG_TIMEOUT = 10.0
 #: transaction of the program's own, which may be the forking thread's.
 _SOME_TIMEOUT = 2.0
 _POLL = 0.001
+#: The only modules on the stack of a thread of dibs that is not running a task.
+_IDLE_MODULES = {"dibs", "threading", "queue", "contextlib"}
 
 
 class _Opener(Protocol):
@@ -136,7 +138,18 @@ def _is_in_use(waited: float) -> bool:
     if any(use.pid == pid and use.thread != threading.get_ident() for use in list(_uses.values())):
         return waited < _SOME_TIMEOUT
     paths = [database.path for database in list(_opened.values()) if database.pid == pid]
-    return waited < _TIMEOUT and not is_only_thread() and any(pid in writers(path) for path in paths)
+    return waited < _TIMEOUT and not _is_only_thread() and any(pid in writers(path) for path in paths)
+
+
+def _is_only_thread() -> bool:
+    """Tell whether no other thread is running the program's code."""
+    frames = innermost_frames()
+    frames.pop(threading.get_ident(), None)
+    for top in frames.values():
+        modules = {frame.f_globals.get("__name__", "").partition(".")[0] for frame in calls(top)}
+        if "dibs" not in modules or not modules <= _IDLE_MODULES:
+            return False
+    return True
 
 
 def _halt(mutex: threading.RLock, opener: _Opener, database: _Database, begun: float) -> bool:

@@ -19,7 +19,16 @@ from typing import Literal, NoReturn
 from dibs.brokers.sqlite.fast_path import FAULTS
 from dibs.brokers.sqlite.storage import forking
 from dibs.brokers.sqlite.storage.deadlocks import Deadlock, OwnConnection, refuse_deadlock, refuse_reentry
-from dibs.brokers.sqlite.storage.errors import Busy, DiskFull, is_busy, replaced, torn, translate, translated
+from dibs.brokers.sqlite.storage.errors import (
+    UNKNOWN_HOLDER,
+    Busy,
+    DiskFull,
+    is_busy,
+    replaced,
+    torn,
+    translate,
+    translated,
+)
 from dibs.brokers.sqlite.storage.fair_lock import FairLock
 from dibs.brokers.sqlite.storage.files import Files, has_removed_index
 from dibs.brokers.sqlite.storage.filesystem import check_filesystem
@@ -365,14 +374,9 @@ class Store:
                 if notice:
                     notices.log(notice)
         except Busy as busy:
-            raise BrokerBusy(busy_text(self.path, patience)) from busy
+            raise BrokerBusy(busy_text(self.path, patience) + _advise_migration(connection)) from busy
         except Deadlock as error:
-            if has_tables(connection) and is_older(connection):
-                raise Deadlock(
-                    f"dibs must migrate {self.path}, but this thread's own transaction has locked it. Nothing was "
-                    f"stored. Commit first, start a worker, or run: {command('migrate')}"
-                ) from error
-            raise
+            raise Deadlock(str(error) + _advise_migration(connection)) from error
         check_known(connection, self.path)
 
     def _check_file(self) -> None:
@@ -527,11 +531,17 @@ def busy_text(path: Path, timeout: float) -> str:
             f"{path} was locked for {timeout:g} s: nothing was stored. This process was forked from one that had the "
             "file open, and a transaction that was open then keeps it locked here. Fork outside of transactions."
         )
-    who = f"by process {', '.join(map(str, pids))}" if pids else "by another program"
+    if not pids:
+        return f"{path} was locked for {timeout:g} s: nothing was stored. {UNKNOWN_HOLDER}"
     return (
-        f"{path} was locked {who} for {timeout:g} s: nothing was stored. If that process is suspended, "
-        "resume or end it. Otherwise try again later."
+        f"{path} was locked by process {', '.join(map(str, pids))} for {timeout:g} s: nothing was stored. If that "
+        "process is suspended, resume or end it. Otherwise try again later."
     )
+
+
+def _advise_migration(connection: sqlite3.Connection) -> str:
+    is_due = has_tables(connection) and is_older(connection)
+    return f" dibs must migrate the file. To do that beforehand, run: {command('migrate')}" if is_due else ""
 
 
 def has_tables(connection: sqlite3.Connection | sqlite3.Cursor) -> bool:
