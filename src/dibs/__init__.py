@@ -40,6 +40,7 @@ from dibs.errors import (
 )
 from dibs.execution.hooks import JobCall
 from dibs.header import Header
+from dibs.job import Ended, Job, Prepared
 from dibs.ledger.job_info import JobInfo, Page, Progress, RunInfo
 from dibs.ledger.job_info import StepInfo as StepInfo
 from dibs.ledger.snapshot import WorkerInfo
@@ -65,10 +66,10 @@ from dibs.outcome import (
     Run,
     Snooze,
 )
+from dibs.task import Task
 from dibs.version import VERSION as _VERSION
 lazy from dibs.checkpoint import Checkpoint
 lazy from dibs.control import Control
-lazy from dibs.job import Ended, Job, Prepared
 lazy from dibs.ledger.audit import AuditRecord
 lazy from dibs.ledger.error_report import ErrorGroup, ErrorReport
 lazy from dibs.ledger.flow_info import FlowBox, FlowInfo
@@ -85,7 +86,6 @@ lazy from dibs.secret import Secret as Secret
 lazy from dibs.steps import step as step
 lazy from dibs.stream import Chunk as Chunk
 lazy from dibs.stream import Stream as Stream
-lazy from dibs.task import Task
 
 __version__ = _VERSION
 

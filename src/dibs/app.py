@@ -26,7 +26,9 @@ from dibs.client.state import AppState, Framework, state_of
 from dibs.current import CurrentJob
 from dibs.errors import BadOption, BadTask, UnknownTask
 from dibs.execution.hooks import Around, Hooks, JobCall
+from dibs.functions.listener import Listener, make_listener, warn_of_parameters
 from dibs.header import Header, name_of
+from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
 from dibs.model import codec
@@ -38,6 +40,7 @@ from dibs.model.options import Options, Policy, TaskOptions, split_options
 from dibs.model.passwords import sealed
 from dibs.outcome import FannedOut, Outcome
 from dibs.process.deadlines import within
+from dibs.task import AnyTask, Task, TaskDecorator, make_task
 from dibs.text import migration_hints, notices
 lazy from dibs.client.deferred import DeferredBroker
 lazy from dibs.control import Control
@@ -50,15 +53,12 @@ lazy from dibs.flows.deadlocks import FindRule
 lazy from dibs.flows.fan_out import fan_out
 lazy from dibs.flows.graph import CallGraph
 lazy from dibs.functions.keys import KeyRule
-lazy from dibs.functions.listener import Listener, make_listener, warn_of_parameters
 lazy from dibs.functions.signature import is_interactive
-lazy from dibs.job import Job, Prepared, check_calls
 lazy from dibs.model.deaths import DeadJob, DeathHandler
 lazy from dibs.operations.schedules import Schedules
 lazy from dibs.operations.search import JobFilters, search_jobs
 lazy from dibs.process.lending import lend
 lazy from dibs.schedules.rules import Cron, Every
-lazy from dibs.task import AnyTask, Task, TaskDecorator, make_task
 
 
 @migration_hints.explain_attributes(migration_hints.APP_ATTRIBUTES)
