@@ -3,6 +3,7 @@
 Lazy imports count like all others.
 """
 
+import ast
 import re
 from collections.abc import Iterable
 from graphlib import CycleError, TopologicalSorter
@@ -249,6 +250,19 @@ def test_nothing_else_comes_from_outside() -> None:
     wrong = [found for found in all_imports() if found.imported.partition(".")[0] not in known]
 
     assert not wrong, "\n".join(map(str, wrong))
+
+
+def test_no_package_imports_a_name_that_one_of_its_modules_would_replace() -> None:
+    imported = {
+        f"{package}.{alias.asname or alias.name}"
+        for package, path in MODULES.items()
+        if path.name == "__init__.py"
+        for node in ast.parse(path.read_text()).body
+        if isinstance(node, ast.Import | ast.ImportFrom) and getattr(node, "module", None) != package
+        for alias in node.names
+    }
+
+    assert imported & MODULES.keys() == set()
 
 
 def test_the_name_of_a_file_says_what_is_inside() -> None:

@@ -9,7 +9,7 @@ Begin with `application.py`, the project's `Dibs`. `backend.py` enqueues a Djang
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-lazy from django.db import connections
+lazy from django import db
 
 from dibs import Dibs
 from dibs.django.options import task_options
@@ -43,7 +43,7 @@ def database_url(alias: str = "default") -> str:
     Raises:
         BadOption: the database is neither PostgreSQL nor an SQLite file.
     """
-    return url_of(alias, connections[alias].settings_dict)
+    return url_of(alias, db.connections[alias].settings_dict)
 
 
 def __getattr__(name: str) -> object:
