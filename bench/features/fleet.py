@@ -27,7 +27,7 @@ from dibs import Dibs
 #: The name of each figure, and its value.
 Figures = Iterator[tuple[str, float]]
 
-_RELEASES = ("", "-0.5.0", "-0.6.0")
+_RELEASES = ("", "-0.5.0", "-0.6.0", "-0.7.0")
 _SYSTEMS = [f"dibs-{server}{release}" for release in _RELEASES for server in ("postgresql", "rabbitmq")]
 _JOBS_PER_SLOT, _TENANTS_PER_SLOT, _FEWEST_TENANTS = 8, 2, 200
 _STREAM_RATE = 20

@@ -78,11 +78,12 @@ def _released(system: System, version: str) -> System:
     )
 
 
+_RELEASES = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
 SYSTEMS = (
     *(
         each
         for system in (_SQLITE, _POSTGRESQL, _RABBITMQ)
-        for each in (system, *(_released(system, version) for version in ("0.3.0", "0.4.0", "0.5.0", "0.6.0")))
+        for each in (system, *(_released(system, version) for version in _RELEASES))
     ),
     dataclasses.replace(
         _POSTGRESQL,
