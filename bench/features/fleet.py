@@ -27,8 +27,7 @@ from dibs import Dibs
 #: The name of each figure, and its value.
 Figures = Iterator[tuple[str, float]]
 
-_RELEASES = ("", "-0.5.0", "-0.6.0", "-0.7.0")
-_SYSTEMS = [f"dibs-{server}{release}" for release in _RELEASES for server in ("postgresql", "rabbitmq")]
+_SYSTEMS = ["dibs-postgresql", "dibs-rabbitmq"]
 _JOBS_PER_SLOT, _TENANTS_PER_SLOT, _FEWEST_TENANTS = 8, 2, 200
 _STREAM_RATE = 20
 _PRODUCERS = 8
@@ -150,7 +149,7 @@ def main() -> None:
     scenarios = {each.__name__: each for each in (backlog, stream, enqueue)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("scenario", nargs="?", choices=scenarios, default="backlog")
-    parser.add_argument("--systems", nargs="+", choices=_SYSTEMS, default=_SYSTEMS[:2])
+    parser.add_argument("--systems", nargs="+", choices=_SYSTEMS, default=_SYSTEMS)
     parser.add_argument("--fleets", nargs="+", type=_size, default=[(30, 4)], help="workers and their slots (30x4)")
     parser.add_argument("--ms", nargs="+", type=float, default=[5.0], help="added to each round trip (5)")
     parser.add_argument("--notify", nargs="+", choices=["on", "off"], default=["on"], help="on PostgreSQL (on)")
