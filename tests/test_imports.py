@@ -38,6 +38,7 @@ def test_a_producer_of_plain_jobs_loads_nothing_of_workers_or_operators(tmp_path
 
 WITHOUT_IMPORTS = """
 import dibs, sys
+import gc  # for the exit handler of weakref, which normally runs while imports still work
 app = dibs.Dibs({url!r})
 plain = app.task(name="plain")(lambda: None)
 task = app.task(name="other", {options})(lambda: None)
