@@ -6,6 +6,7 @@ A module's lazy names become builtins of that module, which are imported when th
 import ast
 import builtins
 import re
+import typing
 from typing import Any
 
 _STATEMENT = re.compile(rb"(?m)^lazy (from \S+ import \([^)]*\)|.*)")
@@ -49,3 +50,6 @@ def _compile_lazily(source: Any, *arguments: Any, **options: Any) -> Any:
 
 
 builtins.compile = _compile_lazily
+# Python 3.14 has no objects of these types, but dibs asks for them.
+vars(builtins).update(frozendict=type("frozendict", (dict,), {}), sentinel=type("sentinel", (), {}))
+vars(typing).setdefault("TypeForm", object())

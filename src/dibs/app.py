@@ -31,7 +31,6 @@ from dibs.header import Header, name_of
 from dibs.job import Job, Prepared, check_calls
 from dibs.ledger.job_info import Page
 from dibs.limit import Limit, Unique
-from dibs.model import codec
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, Message, now_ms
@@ -50,9 +49,10 @@ lazy from dibs.execution.drain import drain
 lazy from dibs.execution.lifespan import as_enqueue_hook, check_call, check_hook
 lazy from dibs.execution.runner import Runner
 lazy from dibs.flows.deadlocks import FindRule
-lazy from dibs.flows.fan_out import fan_out
+lazy from dibs.flows.fan_out import WriteResult, fan_out
 lazy from dibs.flows.graph import CallGraph
 lazy from dibs.functions.keys import KeyRule
+lazy from dibs.functions.places import read_without_annotation
 lazy from dibs.functions.signature import is_interactive
 lazy from dibs.model.deaths import DeadJob, DeathHandler
 lazy from dibs.operations.schedules import Schedules
@@ -223,6 +223,7 @@ class Dibs:
         state.private_tasks.declare(task.name, is_private=bool(task.options.private))
         task._in_thread = self._in_any_thread  # noqa: SLF001
         task._declared_headers = self._hooks.headers  # noqa: SLF001
+        task.signature.other_results = lambda: [each.signature.result_hint() for each in list(state.tasks.values())]
         state.tasks[task.name] = task
         state.origins.record()
         if not is_named and is_interactive(task.function):  # a given name may be that of a worker's task
@@ -642,9 +643,9 @@ class Dibs:
         return Job(check_id(id), self)
 
     def read_result(self, task: str | None, result: bytes) -> Any:
-        """Decode a task's result from JSON."""
+        """Decode a task's stored result. Without the task, an object arrives as a dict."""
         known = self._app_state.tasks.get(task or "")
-        return codec.decode(result) if known is None else known.signature.decode_result(result)
+        return read_without_annotation(result) if known is None else known.signature.result.read_item(result)
 
     @guarded
     def jobs(
@@ -818,13 +819,13 @@ def make_runner(app: Dibs) -> Runner:
 
 
 def _fan_out(
-    app: Dibs, message: Message, result: Any, rule: KeyRule | None, most_bytes: int, *, find_rule: FindRule
+    app: Dibs, message: Message, write: WriteResult, rule: KeyRule | None, most_bytes: int, *, find_rule: FindRule
 ) -> FannedOut:
     """Return the outcome of a job whose result has placeholders. Its children pass the hooks as in an enqueue."""
     enqueuer = Enqueuer(app)
     return fan_out(
         message,
-        result,
+        write,
         rule,
         most_bytes,
         namespace=app.namespace,

@@ -78,6 +78,9 @@ class BadTask(UsageError):
 class BadArguments(UsageError):
     """A call does not fit the task's signature, or an argument, tag or header is invalid."""
 
+    #: A running job has saved a value that is refused. A retry would only repeat its work.
+    _is_final = False
+
 
 class UnknownTask(UsageError):
     """No task of that name is registered in this app."""

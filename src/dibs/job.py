@@ -348,18 +348,15 @@ class Job(msgspec.Struct, Value, Generic[R_co], frozen=True, eq=False):
         if ending is None:
             raise self._unknown()
         if ending.status == "done" and ending.result is not None:
-            return self._decode(ending.result, ending.note, self.task or ending.task)
+            return self._decode(ending.result, self.task or ending.task)
         raise _no_result(ending, self._name(), self.id)
 
-    def _decode(self, result: bytes, note: str | None, task: str | None) -> R_co:
+    def _decode(self, result: bytes, task: str | None) -> R_co:
         if not task:
             found = self._broker.ledger.job(self.id, depth="summary")
             task = "" if found is None else found.task or ""
         try:
             value: R_co = self._source.read_result(task, result)
-            known = state_of(self._source).tasks.get(task)
-            if known is not None and value is not result and known.signature._result_check:  # noqa: SLF001
-                known.signature._result_check.check_result(value, result, note)  # noqa: SLF001
         except (BadArguments, BadTask) as error:
             raise ResultNotKept(
                 f"{self._name()} is done, but its result cannot be decoded: {error} The raw JSON is in "
@@ -429,7 +426,7 @@ class Ended(msgspec.Struct, Value, Generic[R_co], frozen=True, omit_defaults=Tru
         Raises:
             JobFailed: the job is dead. The error has the first 200 characters of the exception, and no traceback.
             ResultCancelled: the job was cancelled.
-            ResultNotKept: the job is done, but its result was too large, had no JSON form, or is private.
+            ResultNotKept: the job is done, but its result is not kept, is private, or has an unknown class.
         """
         if self._kept:
             return self._kept[0]

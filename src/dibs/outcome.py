@@ -8,11 +8,9 @@ import msgspec
 
 from dibs.errors import BadOption
 from dibs.model.amounts import check_seconds
-from dibs.model.headers import NEEDED
 from dibs.model.message import Message, to_datetime
 from dibs.model.url import mask
 from dibs.model.values import Value
-from dibs.text.escaping import visible
 
 #: Why a job is dead. A job that is dead by "dependency" is not a dead letter: it waits for the replay of an input.
 Reason = Literal[
@@ -30,11 +28,11 @@ Reason = Literal[
 #: Longest error text that is stored with a message, in UTF-8 bytes.
 ERROR_BYTES = 8192
 #: The default and the highest `max_result_bytes`. With its log, a result fits into RabbitMQ's default of 16 MiB.
-RESULT_BYTES, MOST_RESULT_BYTES = 1024 * 1024, 15 * 1024 * 1024
+MOST_RESULT_BYTES = 15 * 1024 * 1024
+#: A larger result is read only on request.
+LARGE_RESULT_BYTES = 1024 * 1024
 #: The number of a job's last log lines that are kept.
 LOG_LINES = 100
-#: The number of characters shown of a result that is too large to keep.
-_SHOWN = 200
 
 
 class Run(msgspec.Struct, Value, frozen=True, array_like=True, gc=False):
@@ -50,9 +48,9 @@ class Run(msgspec.Struct, Value, frozen=True, array_like=True, gc=False):
 class Done(msgspec.Struct, Value, frozen=True, tag="done", array_like=True, gc=False):
     """The task returned."""
 
-    #: The result as JSON; None if it is not kept.
+    #: The result as `dibs.model.stored_values` describes it; None if it is not kept.
     result: bytes | None = None
-    #: The reason if the result is not kept, or if it changes its class.
+    #: The reason if the result is not kept.
     note: str | None = None
     run: Run | None = None
 
@@ -256,21 +254,11 @@ def is_reason(value: Any) -> bool:
     return value in Reason.__args__  # type: ignore[attr-defined]  # typing gives Literal no such attribute
 
 
-def done_with(result: bytes, message: Message, most_bytes: int) -> Done | Dead:
-    """Return the outcome of a job that ends with this JSON, without a run."""
+def done_with(result: bytes, most_bytes: int, run: Run | None = None) -> Done | Dead:
+    """Return the outcome of a job that ends with a result which is needed."""
     if len(result) <= most_bytes:
-        return Done(result)
-    reason, note = describe_too_large(result, most_bytes, is_private=message.is_private)
-    return bury_needed(reason) if NEEDED in message.headers else Done(None, note)
-
-
-def describe_too_large(result: bytes, most_bytes: int, *, is_private: bool) -> tuple[str, str]:
-    """Return why a result is not kept, and the note that is stored in its place."""
-    reason = f"{len(result)} bytes of JSON; the limit is {most_bytes}. {advise_on_size(len(result))}"
-    note = f"The result is not kept: {reason}"
-    if not is_private:
-        note += f" It begins: {visible(result[: _SHOWN * 4].decode('utf-8', 'replace')[:_SHOWN])}"
-    return reason, note
+        return Done(result, None, run)
+    return bury_result(f"It has {len(result)} bytes; the limit is {most_bytes}. {advise_on_size(len(result))}", run)
 
 
 def advise_on_size(result_bytes: int) -> str:
@@ -280,7 +268,7 @@ def advise_on_size(result_bytes: int) -> str:
     return "No max_result_bytes is above 15 MiB, so store the data elsewhere, and return its address."
 
 
-def bury_needed(reason: str, run: Run | None = None) -> Dead:
-    """Return the outcome of a job whose result is not kept, although another job needs it. A retry would not help."""
-    error = f"The result is not kept: {reason} Another job needs it. After a fix, replay this job."
-    return Dead("failed", clip_error(error), run=run)
+def bury_result(reason: str, run: Run | None = None) -> Dead:
+    """Return the outcome of a job whose result cannot be stored. A retry would only repeat its work."""
+    advice = "The task has run. After a fix, replay the job. If nothing reads the result, return None or set keep=0."
+    return Dead("failed", clip_error(f"The result cannot be stored. {reason} {advice}"), run=run)

@@ -3,21 +3,27 @@
 Error reports such as Sentry's show the variables of each frame. So a frame that raises has no key and no plain text.
 """
 
+import functools
+import inspect
 import re
 from collections.abc import Iterable
 from typing import Any, Generic, TypeVar, final
 
+import msgspec
+
 from dibs.errors import BadArguments, SecretError
-from dibs.functions.annotation_parts import uses_pydantic
-from dibs.functions.secret_types import restore, type_of
 from dibs.model import codec
 from dibs.model.keyring import KEYRING, parse_keys
 from dibs.model.serialization.encrypted import PATTERN, Encrypted, label_of, read_secret
-from dibs.model.serialization.pydantic_bytes import USE_BASE64, describe_misread
-from dibs.model.serialization.value_paths import find_unwritable, format_path
+from dibs.model.serialization.value_paths import find_path, walk
+from dibs.values.carrier import Carrier
+from dibs.values.refusals import Refusal
 
 T_co = TypeVar("T_co", covariant=True)
-_CHANGED_BYTES = f"Secret(...): the value has bytes that its JSON does not restore. {USE_BASE64}."
+#: The fixes of a new secret whose value is plain JSON. Other programs read its token, so they are not stored.
+_AS_SENT = b'{"untyped":[]}'
+#: The parts of an error that come from the annotation: what it expects, and where. The rest may show the value.
+_HARMLESS = re.compile(r"^Expected `[^`]*`(, got `[^`]*`)?|^Object missing required field `\w+`|(?<= )at `\$[^`]*`$")
 
 
 @final
@@ -32,7 +38,7 @@ class Secret(Encrypted, Generic[T_co]):
 
     Raises:
         SecretError: there is no key, or a key is invalid.
-        BadArguments: the value has no JSON form, or has the `output` of a prepared call.
+        BadArguments: the value cannot be sent, or has the `output` of a prepared call.
     """
 
     __slots__ = ()
@@ -43,7 +49,8 @@ class Secret(Encrypted, Generic[T_co]):
         del value
         if isinstance(encrypted, Exception):
             raise encrypted
-        self._token, self._hint, self._changes = encrypted
+        self._hint = Any
+        self._token, self._fix, self._own_classes = encrypted
 
     def __repr__(self) -> str:
         """Name only the key."""
@@ -74,10 +81,15 @@ class Secret(Encrypted, Generic[T_co]):
             SecretError: the token's key is missing, the token is damaged, or the value does not fit the annotation.
         """
         value: T_co
-        value, misfit = restore(KEYRING.decrypt(self._token), self._hint)
+        value, misfit = self._restore()
         if misfit:
             raise SecretError(f"A secret of key {self._token.partition(':')[0]} {misfit}.")
         return value
+
+    def _restore(self) -> tuple[Any, str]:
+        classes = self._own_classes if self._hint is Any else None
+        fixes = KEYRING.decrypt(self._fix) if self._fix else b"" if self._own_classes is None else _AS_SENT
+        return _restore(KEYRING.decrypt(self._token), fixes, self._hint, classes or ())
 
     @property
     def token(self) -> str:
@@ -113,10 +125,11 @@ class Secret(Encrypted, Generic[T_co]):
         KEYRING.use(parsed)
 
 
-def _encrypt(value: Any) -> tuple[str, Any, str | None] | Exception:
-    """Return the token of a value with the result of `type_of`, or an error that has no traceback."""
+def _encrypt(value: Any) -> tuple[str, str, tuple[type, ...]] | Exception:
+    """Return the tokens of a value's JSON and fixes, and its classes; or else an error that has no traceback."""
     try:
-        key, data = KEYRING.first(), codec.encode(value)
+        key = KEYRING.first()
+        data, fixes = _carrier(Any, ()).write(value, may_be_unread=True)
     except SecretError as error:
         return SecretError(*error.args)
     except codec.HasPlaceholder:
@@ -124,17 +137,46 @@ def _encrypt(value: Any) -> tuple[str, Any, str | None] | Exception:
             "Secret(...) cannot encrypt the output of a prepared call, which is not known yet. Let that task return "
             "a Secret, and pass its .output."
         )
-    except BadArguments as error:  # its text may be from the value's own code, so only a model's field is taken
-        if USE_BASE64 in str(error):
-            return BadArguments(_CHANGED_BYTES)
-        path, part = next(find_unwritable(value), ((), value))
-        field = re.search(rf"the field {re.escape(type(part).__name__)}(\.[\w.]+)", str(error))
+    except Refusal as refusal:  # its text may be from the value's own code
+        part = value if refusal.part is None else refusal.part
         return BadArguments(
-            f"Secret(...): the {type(part).__name__} at {format_path('value', path, hides_keys=True)} has no JSON "
-            f"form{f' that restores its field {field[1][1:]}' if field else ''}. A secret takes the same values as "
-            "an argument, so not NaN, pydantic's SecretStr, or a model that its own JSON does not restore."
+            f"Secret(...): the {type(part).__name__} at {find_path('value', value, part, hides_keys=True) or 'value'} "
+            "cannot be sent. A secret takes the same values as an argument, so not pydantic's SecretStr, for example."
         )
-    hint, changes = type_of(value, data)
-    if changes and uses_pydantic(hint) and describe_misread(value, restore(data, hint)[0]):
-        return BadArguments(_CHANGED_BYTES)
-    return key.encrypt(data), hint, changes
+    classes = tuple({type(part): None for part in walk(value)}) if fixes else ()
+    return key.encrypt(data), key.encrypt(fixes) if fixes else "", classes
+
+
+def _restore(data: bytes, fixes: bytes, hint: Any, classes: tuple[type, ...]) -> tuple[Any, str]:
+    try:
+        try:
+            carrier = _carrier(hint, classes)
+        except TypeError:  # an annotation need not be hashable
+            carrier = Carrier(hint)
+        return carrier.read(data, fixes), ""
+    except Refusal as refusal:
+        cause = _describe(refusal)
+    try:
+        msgspec.json.decode(data, type=msgspec.Raw)
+    except msgspec.DecodeError, RecursionError:
+        return None, "is not JSON. A program in another language must encrypt the JSON of the value"
+    return None, f"is annotated Secret[{inspect.formatannotation(hint)}], but its value does not fit{cause}"
+
+
+def _describe(refusal: Refusal) -> str:
+    """Return the parts of a refusal that show no data. Of pydantic's errors, these are the missing fields."""
+    parts, error = [found[0] for found in _HARMLESS.finditer(str(refusal))], refusal.__cause__
+    while error is not None and not hasattr(error, "error_count"):
+        error = error.__cause__
+    invalid: Any = error
+    parts += [
+        f"the field {each['loc'][-1]!r} is missing"
+        for each in (invalid.errors() if error else ())
+        if each["type"] == "missing"
+    ]
+    return f": {' '.join(parts)}" if parts else ""
+
+
+@functools.lru_cache(256)
+def _carrier(hint: Any, classes: tuple[type, ...]) -> Carrier:
+    return Carrier(hint, lambda: classes)

@@ -7,7 +7,7 @@ import msgspec
 
 from dibs.current import IN_STEP, RUNNING, is_beside_job, message_of, watch_of
 from dibs.errors import BadName, LedgerUnavailable, UsageError
-from dibs.functions.items import ItemType
+from dibs.functions.places import Place
 from dibs.model.values import Value
 
 T = TypeVar("T")
@@ -30,7 +30,7 @@ class Stream(Generic[T]):
     """
 
     _name: str
-    _items: ItemType
+    _items: Place
 
     def __init__(self, name: str) -> None:
         raise UsageError(
@@ -52,7 +52,7 @@ class Stream(Generic[T]):
         """Append an item to the running job's stream, without waiting for the broker. Outside a job, do nothing.
 
         Raises:
-            BadArguments: the item has no JSON form, or does not fit the stream's type.
+            BadArguments: the item cannot be sent, or does not fit the stream's type. It causes no retry.
             MessageTooLarge: the item has over 1 MiB of JSON, or the job has written 64 MiB. The job becomes a dead
                 letter, even if the task catches this.
             UsageError: the job is private or has `keep=0`, or its run has ended. Or the caller is a forked child,
@@ -76,7 +76,7 @@ class Stream(Generic[T]):
             )
         if not watch.has_ledger:
             raise LedgerUnavailable(f"Stream {self._name!r} needs the ledger. Remove ledger=off from the URL.")
-        data = self._items.encode_item(item)
+        data = self._items.write_item(item)
         (watch.journal or watch.open_journal(message, {})).write(self._name, data)
         if (step := IN_STEP.get(None)) is not None and step.watch is watch:
             step.items.setdefault(self._name, []).append(data)
@@ -94,7 +94,7 @@ class _Typed(GenericAlias):
         kind: Any = self.__origin__
         stream = kind.__new__(kind)
         stream._name = str.__str__(name)  # noqa: SLF001 -- msgspec does not write a subclass of str
-        stream._items = ItemType(f"stream {stream._name!r}", "An item", self.__args__[0])  # noqa: SLF001
+        stream._items = Place(self.__args__[0], f"An item of stream {stream._name!r}", "item")  # noqa: SLF001
         return stream
 
 
@@ -115,4 +115,4 @@ def name_of(stream: Stream[Any]) -> str:
 
 def decode_items(stream: Stream[T], items: list[bytes]) -> list[T]:
     """Return stored items as the stream's type says."""
-    return list(map(stream._items.decode_item, items))  # noqa: SLF001 -- not part of the public interface
+    return list(map(stream._items.read_item, items))  # noqa: SLF001 -- not part of the public interface

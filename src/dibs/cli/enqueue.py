@@ -12,7 +12,7 @@ import msgspec
 from dibs.cli.input.amounts import read_seconds
 from dibs.cli.input.arguments import open_app
 from dibs.errors import BadArguments, UnknownTask
-from dibs.model.body import as_body
+from dibs.model.body import Unreadable
 from dibs.task import AnyTask
 from dibs.text.commands import shell
 from dibs.text.escaping import trimmed
@@ -101,11 +101,16 @@ def _read_json(text: str, what: str) -> Any:
 
 
 def _with_exact_decimals(task: AnyTask, args: list[Any], kwargs: dict[str, Any]) -> Any:
-    """Return `[args, kwargs]` with the typed digits, as text, wherever the task will read a `Decimal`."""
+    """Return `[args, kwargs]` with the typed digits, as text, wherever the task will read a `Decimal`.
+
+    Where it will read bytes, their text is decoded.
+    """
 
     def restore(typed: Any, read: Any) -> Any:
         if isinstance(typed, _Typed):
             return typed.digits if isinstance(read, Decimal) else float(typed)
+        if isinstance(typed, str) and isinstance(read, bytes | bytearray):
+            return read
         if isinstance(typed, list):
             items = read if isinstance(read, list | tuple) and read else [None]  # a set may have become shorter
             return list(map(restore, typed, cycle(items)))
@@ -129,10 +134,11 @@ def _with_exact_decimals(task: AnyTask, args: list[Any], kwargs: dict[str, Any])
 
     try:
         restored_args, restored_kwargs = restore([args, kwargs], None)
-        task.signature.encode(restored_args, restored_kwargs)  # names the parameter that does not fit
-        body = json.dumps(msgspec.structs.asdict(as_body(restored_args, restored_kwargs)))
-        decoded = task.signature.decode(body.encode())
-        read = msgspec.to_builtins(decoded, builtin_types=(Decimal,), enc_hook=fields)
+        try:
+            decoded = task.signature.decode(json.dumps({"args": restored_args, "kwargs": restored_kwargs}).encode())
+        except BadArguments, Unreadable:  # the enqueue says why
+            return restored_args, restored_kwargs
+        read = msgspec.to_builtins(decoded, builtin_types=(Decimal, bytes, bytearray), enc_hook=fields)
         return restore([args, kwargs], read)
     except RecursionError:
         raise BadArguments("The arguments are nested too deeply.") from None

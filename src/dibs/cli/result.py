@@ -13,6 +13,7 @@ from dibs.cli.output.formatting import pretty
 from dibs.client.state import state_of
 from dibs.errors import JobFailed
 from dibs.job import Job
+from dibs.model.stored_values import json_of
 from dibs.process.deadlines import within
 from dibs.text.escaping import ascii_json, visible
 
@@ -76,9 +77,9 @@ class _RawResults:
         self.broker = broker
 
     def read_result(self, task: str | None, result: bytes) -> Any:
-        """Return the JSON itself."""
+        """Return the plain JSON."""
         del task
-        return result
+        return json_of(result)
 
 
 def _seconds(text: str) -> float:

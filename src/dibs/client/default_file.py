@@ -8,7 +8,8 @@ import sys
 from os.path import abspath, basename, dirname, exists, isdir, join, realpath, samefile
 
 from dibs.errors import BadURL
-from dibs.functions.module import MAIN, find_module
+from dibs.functions.module import find_module
+from dibs.model.names import MAIN
 from dibs.model.url import of_file
 from dibs.text.commands import shell
 

@@ -9,7 +9,8 @@ from pathlib import Path
 from types import ModuleType
 
 from dibs.errors import AppNotFound, UsageError
-from dibs.functions.module import MAIN, Origins, find_module, import_chain, name_program
+from dibs.functions.module import Origins, find_module, import_chain, name_program
+from dibs.model.names import MAIN
 
 #: Set for an embedded worker and all its descendants. The value is the host's script, if it has one.
 _HOST_VARIABLE = "_DIBS_HOST"

@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from copy import deepcopy
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from dibs.checkpoint import Checkpoint
@@ -14,15 +13,12 @@ from dibs.errors import BadArguments, MessageTooLarge, UsageError
 from dibs.model import codec
 from dibs.model.checkpoints import CHECKPOINT_BYTES, SURVIVAL, read_saved, with_checkpoint
 from dibs.model.message import Message, now_ms
-from dibs.model.serialization.value_paths import Path, format_path
+from dibs.model.stored_values import json_of
 from dibs.outcome import JobInterrupted
 from dibs.system.forks import PID
 from dibs.text import notices
 lazy from dibs.current import Watch
 lazy from dibs.functions.signature import Signature
-
-#: The most fields that a warning names.
-_NAMED = 5
 
 
 class Saver:
@@ -39,13 +35,11 @@ class Saver:
         self._pid = PID.get()
         self._lock = allocate_lock()
         self._restored = saved = read_saved(message.headers)
-        values = {name: bytes(data) for name, data in saved.values.items() if name in signature.checkpoints}
+        values = {name: data for name, data in saved.stored().items() if name in signature.checkpoints}
         # With only the defaults, the task cannot tell this run from a first one, and writes everything again.
         continues = saved.written and not all(map(self._is_default, values, values.values()))
-        #: The JSON of each saved value, the number of changes, and `Saved.written`. They are replaced together.
+        #: Each saved value as it is stored, the number of changes, and `Saved.written`. They are replaced together.
         self._state = values, 0, saved.written if continues else {}
-        #: The type of each checkpoint's last value. A change on the way through JSON is reported for each new type.
-        self._types: dict[str, type] = {}
         #: The monotonic time of the run's first change.
         self._first_change = 0.0
         #: Set when the run begins.
@@ -62,28 +56,23 @@ class Saver:
 
     def _is_default(self, name: str, data: bytes) -> bool:
         try:
-            default = self._signature.encode_checkpoint(name, self._signature.checkpoints[name].value, may_warn=False)
+            default = self._signature.place_of(name).write_item(self._signature.checkpoints[name].value)
         except BadArguments:
             return False
-        return bool(codec.decode(data) == codec.decode(default))
+        return bool(codec.decode(json_of(data)) == codec.decode(json_of(default)))
 
     def _restore(self, name: str) -> Any:
         if (data := self._state[0].get(name)) is None:
             return deepcopy(self._signature.checkpoints[name].value)
-        return self._signature.decode_checkpoint(name, data)
+        return self._signature.place_of(name).read_item(data)
 
     def _warn_of_dropped(self) -> None:
-        """Name what the job has saved and the present code no longer has. The rest may not be valid without it."""
-        message, dropped = self._message, []
-        for name, data in self._restored.values.items():
-            if name in self.arguments:
-                dropped += _find_dropped(name, bytes(data), self.arguments[name].value, hides_keys=message.is_private)
-            else:
-                dropped.append(name)
-        if dropped:
+        """Name the checkpoints that the job has saved and the task no longer has. The rest may not be valid alone."""
+        message = self._message
+        if dropped := [name for name in self._restored.values if name not in self.arguments]:
             notices.log(
                 f"Job {message.id} of task {message.task} continues without its saved {', '.join(dropped)}, which "
-                "the task no longer has. Keep a field until its jobs have ended, or rename all the task's "
+                "the task no longer has. Keep a checkpoint until its jobs have ended, or rename all the task's "
                 "checkpoints to make them start over."
             )
 
@@ -94,8 +83,7 @@ class Saver:
             raise UsageError("A forked child cannot save a checkpoint. Return the position, and save it in the task.")
         for guard in self._guards:
             guard("")
-        data = self._signature.encode_checkpoint(name, value, may_warn=self._types.get(name) is not type(value))
-        self._types[name] = type(value)
+        data = self._signature.place_of(name).write_item(value)
         with self._lock:
             values, changes, _ = self._state
             if values.get(name) == data:
@@ -127,11 +115,10 @@ class Saver:
     def encode(self, *, has_ended: bool = False) -> str:
         """Return the header with the newest values."""
         values, changes, written = self._state
-        raw = {name: msgspec.Raw(data) for name, data in values.items()}
-        saved = self._restored
+        saved = self._restored.with_stored(values)
         is_in_doubt = saved.is_in_doubt and not has_ended and time.monotonic() - self._first_change < SURVIVAL
         count = saved.count + changes
-        return replace(saved, values=raw, count=count, is_in_doubt=is_in_doubt, written=written).encode()
+        return replace(saved, count=count, is_in_doubt=is_in_doubt, written=written).encode()
 
     @property
     def message(self) -> Message:
@@ -150,24 +137,3 @@ class _RunCheckpoint(Checkpoint[Any]):
         has_changed = self._saver.store(self._name, value)
         self._value = value
         self._saver.report(has_changed=has_changed)
-
-
-def _find_dropped(name: str, stored: bytes, restored: Any, *, hides_keys: bool) -> list[str]:
-    """Return the first paths in `stored` that the value's present type lacks. Decoding skips them in silence."""
-    try:
-        kept = codec.encode(restored)
-    except BadArguments:  # its next `save` says why
-        return []
-    if kept == stored:
-        return []
-    found: dict[Path, None] = {}
-    pending: list[tuple[Path, Any, Any]] = [((), codec.decode(stored), codec.decode(kept))]
-    for path, old, new in pending:
-        if isinstance(old, dict) and isinstance(new, dict):
-            steps = {key: (*path, ("key" if hides_keys else "field", key)) for key in old}
-            # A number or a time is the key of a dict, and may be written in another form.
-            found |= {steps[key]: None for key in old if key not in new and key[:1].isidentifier()}
-            pending += [(steps[key], old[key], new[key]) for key in old if key in new]
-        elif isinstance(old, list) and isinstance(new, list):
-            pending += [((*path, ("index", index)), *pair) for index, pair in enumerate(zip(old, new, strict=False))]
-    return [format_path(name, path, hides_keys=hides_keys) for path in list(found)[:_NAMED]]

@@ -336,7 +336,7 @@ class Reruns:
         is_snooze = isinstance(outcome, RetryIn) and outcome.is_snooze
         if not is_snooze and not isinstance(outcome, Released):
             return
-        values = frozenset((name, bytes(data)) for name, data in read_saved(message.headers).values.items())
+        values = frozenset(read_saved(message.headers).stored().items())
         state = hash((message.id, is_snooze, values, reused))
         self._by_job[message.id] += 1
         self._by_state[state] += 1

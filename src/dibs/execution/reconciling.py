@@ -43,7 +43,8 @@ def revise(message: Message, task: AnyTask, decoded: _Arguments) -> Message:
 
 def revise_pending(message: Message, task: AnyTask) -> Message:
     """Return a job that waits for other jobs with the tags of those arguments that have no placeholder."""
-    args, kwargs = known_arguments(message)
+    call = known_arguments(message)
+    args, kwargs = task.signature.by_name(call.args, call.kwargs, call.names or [])
     decoded = list(map(_decode, args)), {name: _decode(value) for name, value in kwargs.items()}
     revised = _add_tags(message, task, decoded)
     if revised.tags == message.tags:
@@ -51,9 +52,9 @@ def revise_pending(message: Message, task: AnyTask) -> Message:
     return replace(message, headers=message.headers | {TAGS: revised.headers[TAGS]})
 
 
-def _decode(argument: msgspec.Raw | None) -> Any:
+def _decode(argument: msgspec.Raw) -> Any:
     """An unknown argument counts as None, which gives no tag."""
-    return None if argument is None else msgspec.json.decode(argument)
+    return msgspec.json.decode(argument) if argument else None
 
 
 def revise_delivered(

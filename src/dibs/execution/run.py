@@ -10,6 +10,7 @@ import time
 from _thread import allocate_lock  # bound before gevent can patch it
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 lazy import asyncio
 lazy from concurrent.futures import Future, wait
@@ -17,21 +18,19 @@ lazy from concurrent.futures import Future, wait
 import msgspec
 
 from dibs.current import RUNNING, BlockingCalls, CurrentJob, Watch
-from dibs.errors import BadArguments, BadTask, ResultPending
+from dibs.errors import BadTask, ResultPending
 from dibs.execution.around import await_inside, call_inside
 from dibs.execution.error_text import describe
 from dibs.execution.exits import exit_child, is_success
 from dibs.execution.hooks import Hooks
+from dibs.execution.results import end_with, write_around
 from dibs.execution.retries import judge_failure
-from dibs.execution.unfinished_work import DecoratedBody, is_unevaluated
-from dibs.job import Prepared
+from dibs.execution.unfinished_work import DecoratedBody
 from dibs.model import codec
-from dibs.model.headers import JOURNAL, NEEDED
+from dibs.model.headers import JOURNAL
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy, find_snooze
-from dibs.model.serialization.conversions import is_job, refuse_value
 from dibs.model.serialization.encrypted import SECRET_MODULE
-from dibs.model.serialization.value_paths import find_unwritable, format_path
 from dibs.model.start_marks import bury_lost_run
 from dibs.outcome import (
     LOG_LINES,
@@ -43,15 +42,14 @@ from dibs.outcome import (
     Released,
     RetryIn,
     Run,
-    bury_needed,
     clip_error,
-    describe_too_large,
 )
 from dibs.system.forks import PID, known_pid
 from dibs.system.identity import host_name
 from dibs.text.logformat import FORMAT, one_line
 lazy from dibs.execution.checkpoints import Saver
 lazy from dibs.execution.earlier_steps import StepHost
+lazy from dibs.flows.fan_out import WriteResult
 lazy from dibs.functions.keys import KeyRule
 lazy from dibs.functions.signature import Signature
 lazy from dibs.model.journal_writer import FinishedStep, JournalWriter
@@ -59,11 +57,6 @@ lazy from dibs.model.journal_writer import FinishedStep, JournalWriter
 #: Seconds that a drained job waits for another job, which another process may be running.
 _TIMEOUT = 5.0
 _NEVER_AWAITABLE = codec.SCALARS | {dict, list, tuple}
-#: For a private job. The detailed error could reveal the result.
-_OF_PRIVATE = "it has no JSON form."
-_UNEVALUATED = "task returned work that was never evaluated; finish it inside the task type=%s job=%s task=%s"
-_NOT_KEPT = "result is not kept: %s job=%s task=%s"
-_CHANGED = "result will arrive changed: %s job=%s task=%s"
 _GAVE_UP = "the outcome of a run is dropped, because it has read %s as True job=%s task=%s"
 _STOPPED = "a job failed while a stop signalled all processes, and uses no attempt error=%s job=%s task=%s"
 _UNUSED = (
@@ -203,13 +196,15 @@ class Call(msgspec.Struct, frozen=True):
     #: Set if `around` hooks wrap the run.
     hooks: Hooks | None = None
     #: Returns the outcome of a result that has placeholders. None for a consumer.
-    fan_out: Callable[[Message, Any, KeyRule | None, int], FannedOut] | None = None
+    fan_out: Callable[[Message, WriteResult, KeyRule | None, int], FannedOut] | None = None
     #: None for a consumer.
     signature: Signature | None = None
     #: Tells which keys a fan-out keeps.
     key_rule: KeyRule | None = None
     #: Set if the task has checkpoints.
     saver: Saver | None = None
+    #: Takes the death of a job whose saved steps need other code, and may requeue the job instead.
+    pass_on: Callable[[Message, Dead], Outcome] | None = None
 
     def run(self, watch: Watch, *, passing: tuple[type[BaseException], ...] = ()) -> Outcome:
         """Run a sync function and return its outcome.
@@ -346,11 +341,10 @@ class Call(msgspec.Struct, frozen=True):
 
     def _prepare_children(self, result: Any) -> _FanOut:
         __tracebackhide__ = True
-        if self.fan_out is None:
+        if self.fan_out is None or self.signature is None:
             raise BadTask("A consumer cannot return the output of a prepared call. Enqueue the call instead.")
-        if self.signature is not None:
-            self.signature._refuse_plain("return", result)  # noqa: SLF001 -- not part of the public interface
-        return _FanOut(self.fan_out(self.message, result, self.key_rule, self.policy.max_result_bytes))
+        write = partial(write_around, self.signature.result, result)
+        return _FanOut(self.fan_out(self.message, write, self.key_rule, self.policy.max_result_bytes))
 
     def _fan_out(self, watch: Watch, result: Any, run: Run) -> Outcome:
         """Return the outcome of a run without `around` hooks whose result has placeholders."""
@@ -367,50 +361,16 @@ class Call(msgspec.Struct, frozen=True):
         return self._raised(watch, failure, run.started)
 
     def _done(self, watch: Watch, result: Any, run: Run) -> Outcome:
-        """Return the outcome of a run that returned. A result that cannot be stored does not cause a retry."""
+        """Return the outcome of a run that returned. See `end_with`."""
         if type(result) is _FanOut:
             waiting = result.outcome.message
             waiting = waiting if watch.journal is None else watch.journal.mark(waiting)
             return msgspec.structs.replace(result.outcome, message=waiting, run=run)
         if self.body is not None and self.body.has_not_run(result):
             return self._never_ran(result, _UNSTARTED, run)
-        try:
-            try:
-                data = self.signature.encode_value("return", result) if self.signature else codec.encode(result)
-            except BadArguments as error:  # the search for its cause also finds a placeholder
-                return self._done_without_json(result, error, run)
-        except codec.HasPlaceholder:
-            data = None
-        if data is None:  # outside the handler, so that the traceback of a failure shows only its own cause
-            return self._fan_out(watch, result, run)
-        if len(data) <= self.policy.max_result_bytes:
-            check = None if self.signature is None else self.signature._result_check  # noqa: SLF001 -- not public
-            if check is None or self.message.is_private:
-                return Done(data, None, run)
-            warning, swap = check.compare_result(result, data)
-            return Done(data, swap, self._warn(_CHANGED, warning, run) if warning else run)
-        reason, note = describe_too_large(data, self.policy.max_result_bytes, is_private=self.message.is_private)
-        return self._without_result(reason, note, self._warn(_NOT_KEPT, reason, run))
-
-    def _done_without_json(self, result: Any, error: BadArguments, run: Run) -> Done | Dead:
-        parts, is_private = list(find_unwritable(result)), self.message.is_private
-        where = f" It is at {format_path('result', parts[0][0], hides_keys=False)}." if parts and parts[0][0] else ""
-        cause = f"The {refuse_value(parts[0][1])}." if parts and is_job(parts[0][1]) else error
-        reason = _OF_PRIVATE if is_private else clip_error(f"{cause}{where}")
-        if any(type(value) is Prepared for _, value in parts):
-            run = self._warn(_UNEVALUATED, "Prepared", run)
-        elif lazy := [type(value).__name__ for _, value in parts if is_unevaluated(value)]:
-            run = self._warn(_UNEVALUATED, lazy[0], run)
-            reason += (
-                "" if is_private else f" The work in this {lazy[0]} was not finished; finish it inside the task."
-            )
-        else:
-            run = self._warn(_NOT_KEPT, reason, run)
-        note = f"The result is not kept{':' if is_private else '.'} {reason}"
-        return self._without_result(reason, note, run)
-
-    def _without_result(self, reason: str, note: str, run: Run) -> Done | Dead:
-        return bury_needed(reason, run) if NEEDED in self.message.headers else Done(None, note, run)
+        place = None if self.signature is None else self.signature.result
+        outcome = end_with(result, place, self.message, self.policy, run, has_ledger=watch.has_ledger)
+        return outcome or self._fan_out(watch, result, run)
 
     def _warn(self, sentence: str, detail: str, run: Run) -> Run:
         """Log a warning, and add it to the run's log whatever the logging configuration is."""
@@ -432,6 +392,8 @@ class Call(msgspec.Struct, frozen=True):
         if journal is not None and journal.refusal is not None:  # a retry would only write more
             error = journal.refusal
             outcome = Dead("failed", describe(error), run=run)
+            if self.pass_on is not None and watch.steps is not None and watch.steps.lacks_code:
+                outcome = self.pass_on(journal.mark(self.message), outcome)
         elif watch.is_interrupted_at_save or (watch.may_have_given_up and find_snooze(error) is None):
             return self._give_back(watch, run)
         elif is_success(error):

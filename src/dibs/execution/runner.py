@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from functools import partial
-from typing import Any, NoReturn, Protocol
+from typing import NoReturn, Protocol
 
 import msgspec
 
@@ -18,9 +18,10 @@ from dibs.execution.hooks import Hooks, blame, name_of
 from dibs.execution.reconciling import revise, revise_delivered, revise_pending
 from dibs.execution.run import Call
 from dibs.execution.unfinished_work import DecoratedBody
-from dibs.execution.unknown_arguments import longest_wait, may_be_newer, without_derived_key
+from dibs.execution.unknown_arguments import is_from_dibs, is_newer, longest_wait, without_derived_key
 from dibs.flows.deadlocks import FindRule, find_deadlock
 from dibs.functions.listener import Listener
+from dibs.functions.places import CodeLacks
 from dibs.model.body import Unreadable
 from dibs.model.checkpoints import count_snoozes, read_saved, start_over
 from dibs.model.headers import CHECKPOINT, FLOW, ON_LOST, SNOOZE_REASON, STARTED
@@ -33,6 +34,7 @@ from dibs.model.start_marks import bury_lost_run, has_start_mark
 from dibs.outcome import Dead, FannedOut, Outcome, RetryIn, clip_error, done_with
 from dibs.task import AnyTask, Task
 from dibs.text.spelling import advise_other_import
+lazy from dibs.flows.fan_out import WriteResult
 lazy from dibs.functions.keys import KeyRule
 lazy from dibs.model.flows import inputs_of, problem_of, result_of
 lazy from dibs.schedules.task_catalog import DerivedOptions
@@ -44,7 +46,7 @@ _UNKNOWN_WAITS = (1.0, 60.0)
 
 class _FanOut(Protocol):
     def __call__(
-        self, message: Message, result: Any, rule: KeyRule | None, most_bytes: int, *, find_rule: FindRule
+        self, message: Message, write: WriteResult, rule: KeyRule | None, most_bytes: int, *, find_rule: FindRule
     ) -> FannedOut: ...
 
 
@@ -122,7 +124,7 @@ class Runner:
         except Unreadable as error:
             return Dead("unreadable", clip_error(str(error)))
         except BadArguments as error:
-            return self._refuse_arguments(delivered, task, str(error))
+            return self._refuse_arguments(delivered, error)
         policy = task.policy.overridden_by(message.headers) if message.headers else task.policy
         hooks = self._hooks if self._hooks.arounds and task.name not in self._hooks.integration_tasks else None
         return Call(
@@ -138,6 +140,7 @@ class Runner:
             signature,
             rule,
             saver,
+            self._pass_on_if_newer,
         )
 
     def needs_start_mark(self, message: Message, begun: Call | Outcome) -> bool:
@@ -182,7 +185,7 @@ class Runner:
         """Return the outcome of a flow's member whose task must not be called."""
         if (result := result_of(message)) is not None:  # a fan-out that `finish` left, or that 0.3.0 stored
             task = self._try_load(message.task or "")
-            return done_with(result, message, (task.policy if task else self._default_policy).max_result_bytes)
+            return done_with(result, (task.policy if task else self._default_policy).max_result_bytes)
         if problem := problem_of(message):
             advice = "A replay cannot change this. Enqueue the flow again."
             return Dead("bad-arguments", clip_error(f"{problem} {advice}"))
@@ -280,12 +283,16 @@ class Runner:
         )
         return _pass_on(message, Dead("unknown-task", clip_error(text)), self._unknown_task_limit)
 
-    def _refuse_arguments(self, message: Message, task: AnyTask, error: str) -> Outcome:
-        if self.worker_started is None or not task.signature.lacks_parameter(message):
-            return Dead("bad-arguments", clip_error(error))
+    def _refuse_arguments(self, message: Message, error: BadArguments) -> Outcome:
+        if self.worker_started is None or not isinstance(error, CodeLacks):
+            return Dead("bad-arguments", clip_error(str(error)))
         advice = "The worker may also be older than the job's caller; then restart it with the new code."
         dead = Dead("bad-arguments", clip_error(f"{error} {advice}"))
-        if not may_be_newer(message, self.worker_started):
+        return self._pass_on_if_newer(message, dead) if is_from_dibs(message) else dead
+
+    def _pass_on_if_newer(self, message: Message, dead: Dead) -> Outcome:
+        """Return the outcome of a job that needs code which this worker lacks."""
+        if self.worker_started is None or not is_newer(message, self.worker_started):
             return dead
         return _pass_on(without_derived_key(message), dead, longest_wait(message, self._unknown_task_limit))
 

@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 lazy import asyncio
 
 from msgspec.structs import replace
@@ -19,19 +19,25 @@ from msgspec.structs import replace
 from dibs.current import IN_STEP, RUNNING, CurrentJob, StepOutput, is_beside_job, message_of, watch_of
 from dibs.errors import BadArguments, BrokerBusy, BrokerUnavailable, DibsError, MessageTooLarge, UsageError
 from dibs.execution.earlier_steps import StepHost, check_ledger, read_earlier
+from dibs.functions.places import CodeLacks, Place
 from dibs.functions.step_signature import StepSignature
 from dibs.model.checkpoints import may_have_steps, read_steps
-from dibs.model.codec import one_line
-from dibs.model.journal import RESULT, Output
+from dibs.model.journal import RESULT, Output, Stepped
 from dibs.model.journal_writer import FinishedStep
 from dibs.model.message import now_ms
-from dibs.model.steps import CallId
+from dibs.model.steps import CallId, Identity
 from dibs.outcome import JobCancelled, JobInterrupted, JobTimeout, advise_on_size
 from dibs.process.threads import in_thread
 from dibs.text import notices
 
 #: Seconds for which a run that has failed waits for the steps that are under way, and between two checks.
 _PATIENCE, _PAUSE = 25.0, 0.005
+
+
+class _Call(NamedTuple):
+    id: CallId
+    identity: Identity
+    result: Place
 
 
 def steps_here(step: StepSignature) -> RunSteps | None:
@@ -84,7 +90,12 @@ class RunSteps:
         self._deadline: float | None = None
         #: The saved calls that this run has not used.
         self._saved: dict[CallId, list[Output]] = {}
-        #: The number of those that it has used.
+        self._by_short_key: dict[CallId, list[Stepped]] = {}
+        #: The names of all saved steps, except those that exist only after their function has run.
+        self._saved_names: set[str] = set()
+        #: The run has ended because a saved step needs code that this process lacks.
+        self.lacks_code = False
+        #: The number of saved calls that it has used.
         self.reused = 0
         #: The job must be published with its new header before it runs on.
         self.must_requeue = False
@@ -98,11 +109,11 @@ class RunSteps:
         try:
             if self._journal.steps is None:
                 self._load(step.name)
-            if call in self._saved:
-                return self._restore(step, call)
+            if saved := self._find_saved(call):
+                return self._restore(call, saved)
             with ExitStack() as stack:
-                output = self._start(call, stack)
-                result, finished = self._finish(step, call, output, step.function(*args, **kwargs))
+                output = self._start(call.id, stack)
+                result, finished = self._finish(call, output, step.function(*args, **kwargs))
                 self._check_arguments(step, call, args, kwargs)
                 stored = threading.Lock()  # an `Event` cannot be set by a signal handler
                 stored.acquire()
@@ -112,7 +123,7 @@ class RunSteps:
                     if stored.acquire(timeout=delay):
                         break
         except BaseException as error:
-            self._fail(call, error)
+            self._fail(call.id, error)
             raise
         self._end_if_tested()
         return result
@@ -141,11 +152,11 @@ class RunSteps:
                 async with self._turns.setdefault(loop, asyncio.Lock()):
                     if self._journal.steps is None:
                         await in_thread(lambda: self._load(step.name))
-            if call in self._saved:
-                return self._restore(step, call)
+            if saved := self._find_saved(call):
+                return self._restore(call, saved)
             with ExitStack() as stack:
-                output = self._start(call, stack)
-                result, finished = self._finish(step, call, output, await step.function(*args, **kwargs))
+                output = self._start(call.id, stack)
+                result, finished = self._finish(call, output, await step.function(*args, **kwargs))
                 self._check_arguments(step, call, args, kwargs)
                 waiting = self._watch.save_step(finished, on_stored)
             with closing(waiting):
@@ -153,7 +164,7 @@ class RunSteps:
                     if (await asyncio.wait([stored], timeout=delay))[0]:
                         break
         except BaseException as error:
-            self._fail(call, error)
+            self._fail(call.id, error)
             raise
         self._end_if_tested()
         return result
@@ -199,7 +210,7 @@ class RunSteps:
         counts = Counter(name for name, _, _ in self._saved.copy())
         return ",".join(f"{name}*{count}" if count > 1 else name for name, count in counts.items())
 
-    def _begin(self, step: StepSignature, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallId:
+    def _begin(self, step: StepSignature, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _Call:
         __tracebackhide__ = True
         if self._journal.is_forked:
             raise UsageError(f"A forked child cannot call step {step.name}. Start the child inside the step.")
@@ -211,13 +222,16 @@ class RunSteps:
             )
         for guard in self._host.hooks.before_save:
             guard(step.name)
-        step.results(is_private=self._message.is_private)
-        equal = step.name, step.identify(args, kwargs)
+        arguments = step.bind(args, kwargs)
+        result, identity = step.result(arguments, is_private=self._message.is_private), step.identify(arguments)
+        equal = step.name, identity.key
         with self._counting:
             if free := self._free.get(equal):
-                return *equal, heapq.heappop(free)
-            self._counts[equal] += 1
-            return *equal, self._counts[equal] - 1
+                number = heapq.heappop(free)
+            else:
+                number = self._counts[equal]
+                self._counts[equal] += 1
+        return _Call((*equal, number), identity, result)
 
     def _check_run(self, name: str) -> None:
         __tracebackhide__ = True
@@ -245,7 +259,8 @@ class RunSteps:
                 self._interrupt("its saved steps cannot be read now")
             except DibsError as error:
                 self._refuse(error)
-            self._saved = earlier.outputs
+            self._saved, self._by_short_key = earlier.outputs, earlier.by_short_key
+            self._saved_names = {name for name, _, _ in earlier.outputs if "<locals>" not in name}
             has_advanced = earlier.last > header.count
             is_in_doubt = header.is_in_doubt and not has_advanced
             found = replace(header, count=earlier.last, uncounted_since=0, is_in_doubt=is_in_doubt)
@@ -255,20 +270,42 @@ class RunSteps:
                 self.must_requeue = True
                 self._interrupt("it has advanced since its last crash")
 
-    def _restore(self, step: StepSignature, call: CallId) -> Any:
+    def _find_saved(self, call: _Call) -> list[Output] | None:
+        """Take the outputs of an equal call, or check that the step may be called."""
         __tracebackhide__ = True
-        self._check_run(step.name)
+        if not self._saved:
+            return None
+        name, _, number = call.id
+        self._check_run(name)
+        similar = self._by_short_key.get((name, call.identity.short_key, number), ())
+        for key in (call.identity.key, *(each.key for each in similar if call.identity.agrees_with(each.defaults))):
+            if outputs := self._saved.pop((name, key, number), None):
+                return outputs
+        for other in sorted(self._saved_names - StepSignature.declared):
+            self._refuse_code(
+                f"Step {name} was not called, because the job has saved step {other}, which this worker lacks. If you "
+                f"have renamed that step, give it name={other!r}. If its module is imported later, import it with the "
+                f"task. If you have removed it, replay with --forget-step {other}"
+            )
+        return None
+
+    def _restore(self, call: _Call, outputs: list[Output]) -> Any:
+        __tracebackhide__ = True
         result = None
-        for output in self._saved.pop(call):
+        for output in outputs:
             if output.stream != RESULT:
                 for item in output.items:
                     self._journal.write(output.stream, item)
                 self._watch.send_journal()
                 continue
             try:
-                result = step.results(is_private=self._message.is_private).decode_item(output.items[0])
+                result = call.result.read_item(output.items[0])
             except BadArguments as error:
-                advice = f"An earlier run has saved it. To call the step again, replay with --forget-step {step.name}"
+                advice = (
+                    f"An earlier run has saved it. To call the step again, replay with --forget-step {call.id[0]}"
+                )
+                if isinstance(error, CodeLacks):
+                    self._refuse_code(f"{error} {advice}")
                 self._refuse(BadArguments(f"{error} {advice}"))
         self.reused += 1
         return result
@@ -291,37 +328,36 @@ class RunSteps:
         stack.callback(IN_STEP.reset, IN_STEP.set(output))
         return output
 
-    def _finish(self, step: StepSignature, call: CallId, output: StepOutput, value: Any) -> tuple[Any, FinishedStep]:
+    def _finish(self, call: _Call, output: StepOutput, value: Any) -> tuple[Any, FinishedStep]:
         """Return the result as every later run will get it."""
         __tracebackhide__ = True
-        ended, results = now_ms(), step.results(is_private=self._message.is_private)
+        ended, name = now_ms(), call.id[0]
         try:
-            data = results.encode_item(value)
-            restored = results.decode_item(data)
-        except Exception as error:  # noqa: BLE001 -- also a warning under `-W error`
-            why = str(error) if isinstance(error, DibsError) else one_line(error)
-            self._refuse(BadArguments(f"{why} The job is not retried, which would pay for step {step.name} again."))
+            data = call.result.write_item(value)
+            restored = call.result.read_item(data)
+        except DibsError as error:
+            self._refuse(BadArguments(f"{error} The job is not retried, which would pay for step {name} again."))
         if len(data) > self._most_bytes:
             self._refuse(
                 MessageTooLarge(
-                    f"The result of step {step.name} has {len(data):,} bytes of JSON, and the limit is "
+                    f"The result of step {name} has {len(data):,} bytes of JSON, and the limit is "
                     f"{self._most_bytes:,}. {advise_on_size(len(data))}"
                 )
             )
         items = {stream: own.copy() for stream, own in output.items.copy().items()}  # a leftover may still write
-        finished = FinishedStep(call, output.started, ended, data, items)
+        finished = FinishedStep(call.id, output.started, ended, data, items, *call.identity[1:])
         try:
             self._journal.reserve(finished)
         except MessageTooLarge as error:
             self._refuse(error)
-        self._finished.add(call)
+        self._finished.add(call.id)
         return restored, finished
 
     def _check_arguments(
-        self, step: StepSignature, call: CallId, args: Sequence[Any], kwargs: Mapping[str, Any]
+        self, step: StepSignature, call: _Call, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> None:
         __tracebackhide__ = True
-        if step.has_changed(call[1], args, kwargs):
+        if step.has_changed(call.identity.key, args, kwargs):
             self._refuse(
                 UsageError(
                     f"An argument of step {step.name} has changed during the call, as by append(). A later run would "
@@ -354,6 +390,11 @@ class RunSteps:
         __tracebackhide__ = True
         self._watch.is_interrupted_at_save = True
         raise JobInterrupted(f"The job will continue with its saved steps in another run, because {why}.") from None
+
+    def _refuse_code(self, text: str) -> NoReturn:
+        __tracebackhide__ = True
+        self.lacks_code = self._journal.refusal is None
+        self._refuse(BadArguments(text))
 
     def _refuse(self, error: DibsError) -> NoReturn:
         """Make the job a dead letter, even if the task catches the error."""

@@ -1,28 +1,26 @@
-"""Jobs with an argument that this worker's code lacks. In a rolling deployment, a newer worker can run them.
+"""Jobs with an argument, a field or a step that this worker's code lacks. In a rolling deployment, a newer worker can run them.
 
 The runner requeues such a job as it does one of an unknown task. No worker knows the parameters of the others.
 """
 
-import re
-
+from msgspec import UNSET
 from msgspec.structs import replace
 
+from dibs.model.body import read_body
 from dibs.model.headers import TICK_DISTANCE
 from dibs.model.keys import Keys, read_keys, replace_keys
 from dibs.model.message import Message, enqueue_time
 from dibs.outcome import Dead, Outcome, RetryIn
 
-#: How `dibs_enqueue` begins a body. PostgreSQL writes a space after a key, and the encoder of dibs never does.
-_FROM_SQL = re.compile(rb'\{"args":\[\],"kwargs":\{"(?:[^"\\]|\\.)*+": ')
+
+def is_from_dibs(message: Message) -> bool:
+    """Only dibs checks a call against the caller's code. An unknown argument from SQL or AMQP is more likely a typo."""
+    call = read_body(message.body)
+    return call is not None and (call.names is not UNSET or not (call.args or call.kwargs))
 
 
-def may_be_newer(message: Message, started: int) -> bool:
-    """Tell whether dibs has enqueued a job since a worker's start, which is in ms since 1970.
-
-    Only dibs checks a call against the caller's code. An unknown argument from SQL or AMQP is more likely a typo.
-    """
-    if "type" in message.properties or _FROM_SQL.match(message.body):
-        return False
+def is_newer(message: Message, started: int) -> bool:
+    """Tell whether a job was enqueued since a worker's start, which is in ms since 1970."""
     enqueued = enqueue_time(message)
     return enqueued is not None and round(enqueued.timestamp() * 1000) >= started
 

@@ -13,18 +13,21 @@ from dibs.flows.inputs import Inputs
 from dibs.functions.keys import KeyRule
 from dibs.job import Prepared
 from dibs.model import codec, covering
-from dibs.model.flows import FIRST_VERSION, Membership, membership_of, outputs_in, with_membership
-from dibs.model.headers import NEEDED, OF_DJANGO_CALL
+from dibs.model.flows import FIRST_VERSION, Membership, is_result_needed, membership_of, outputs_in, with_membership
+from dibs.model.headers import OF_DJANGO_CALL
 from dibs.model.message import Message
 from dibs.outcome import FannedOut
+from dibs.values.plain_json import Encode
 
 #: Runs the `on_enqueue` hooks, which start with the given headers.
 AddHeaders = Callable[[Sequence[Message], Mapping[str, Any]], Sequence[Message]]
+#: Takes the function that writes placeholders, and returns a result as it is stored.
+WriteResult = Callable[[Encode], bytes]
 
 
 def fan_out(
     message: Message,
-    result: Any,
+    write_result: WriteResult,
     rule: KeyRule | None,
     most_bytes: int,
     *,
@@ -36,12 +39,12 @@ def fan_out(
     """Return the outcome of a job whose result has placeholders. `send` checks the children, but stores nothing.
 
     Raises:
-        BadArguments: the rest of the result has no JSON form.
+        BadArguments: the rest of the result cannot be sent.
         Bury: a child could need a key that the job or one of its ancestors keeps. A retry would not change that.
         BadOption, JobExists, MessageTooLarge: see `CallGraph`.
     """
     inputs = Inputs()
-    body = inputs.stencil.write(message.body, result=inputs.encode(result), most_bytes=most_bytes)
+    body = inputs.stencil.write(message.body, result=write_result(inputs.encode), most_bytes=most_bytes)
     own = membership_of(message.headers) or Membership(message.id, FIRST_VERSION)
     headers = covering.cover(
         message.headers, unique=rule is None or rule.unique_covers, limits=rule.covering if rule else ()
@@ -55,7 +58,7 @@ def fan_out(
         children = [replace(child, headers=child.headers | ancestry) for child in children]
         for child in children:
             refuse_child(child, find_rule)
-    children = send(join(children, own.flow, outputs_in(pending) if NEEDED in headers else ()))
+    children = send(join(children, own.flow, outputs_in(pending) if is_result_needed(pending) else ()))
     return FannedOut(with_membership(pending, own.flow, own.version + 1), tuple(children))
 
 

@@ -23,8 +23,9 @@ class Inputs:
         self.stencil = Stencil()
         #: By `id()`. Two calls with the same job id are both kept, so that the enqueue can refuse them.
         self._calls: dict[int, Prepared[Any]] = {}
-        #: The value that was encoded last has an `.ended`.
+        #: `encode` has met an `.ended`.
         self.has_ended = False
+        self._encode = codec.encoder_with(self._write)
         for call, must_succeed in after:
             self._calls[id(call)] = call
             self.stencil.add(call.id, must_succeed=must_succeed)
@@ -41,9 +42,8 @@ class Inputs:
         return tuple(self._calls.values())
 
     def encode(self, value: Any) -> bytes:
-        """Return a value as JSON with the texts of its placeholders, or raise `BadArguments`."""
-        self.has_ended = False
-        return codec.encode_with(value, self._write)
+        """Return a value as JSON with the texts of its placeholders. It raises as `ENCODER.encode` does."""
+        return self._encode(value)
 
     def _write(self, placeholder: Any) -> str:
         call, must_succeed = input_of(placeholder)

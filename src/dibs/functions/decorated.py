@@ -9,12 +9,11 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-import msgspec
-
 from dibs.errors import BadArguments, BadTask
 from dibs.functions.decorators import OuterParameters, read_parameters
 from dibs.functions.signature import Selector, Signature
 lazy from dibs.functions.signature import Inputs
+lazy from dibs.model.body import Arguments
 
 
 def make_signature(
@@ -39,6 +38,7 @@ class _DecoratedSignature(Signature):
     def __init__(self, function: Callable[..., Any], name: str, outer: OuterParameters, declared: Signature) -> None:
         super().__init__(function, name, outer, is_private=declared._is_private, is_lenient=declared._is_lenient)  # noqa: SLF001
         self._declared = declared
+        declared.other_results = lambda: self.other_results()  # noqa: PLW0108 -- the app replaces it
         #: Without a supplied argument, the function's own parameters explain a refusal best.
         self._is_supplied = _required(outer.signature) != _required(outer.declared)
 
@@ -56,10 +56,8 @@ class _DecoratedSignature(Signature):
     def decode(self, body: bytes) -> tuple[list[Any], dict[str, Any]]:
         return self._with_either(lambda each: Signature.decode(each, body))
 
-    def decode_each(
-        self, args: Sequence[msgspec.Raw | None], kwargs: Mapping[str, msgspec.Raw | None]
-    ) -> tuple[list[Any], dict[str, Any]]:
-        return self._with_either(lambda each: Signature.decode_each(each, args, kwargs))
+    def decode_each(self, call: Arguments) -> tuple[list[Any], dict[str, Any]]:
+        return self._with_either(lambda each: Signature.decode_each(each, call))
 
     def _with_either[T](self, use: Callable[[Signature], T]) -> T:
         try:

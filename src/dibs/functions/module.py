@@ -10,8 +10,7 @@ from collections.abc import Iterable, Mapping
 from types import FrameType
 from typing import Any
 
-#: What a program's main module is called: in itself, and in a child that `multiprocessing` spawned.
-MAIN = ("__main__", "__mp_main__")
+from dibs.model.names import MAIN
 
 
 def find_module(file: str) -> tuple[str, str]:

@@ -1,6 +1,8 @@
 """Gives equal values one JSON form, in every process and every version of dibs, so that they can be keys."""
 
 import dataclasses
+import math
+from collections import deque
 from contextlib import suppress
 from typing import Any, cast
 
@@ -8,6 +10,7 @@ import msgspec
 
 from dibs.errors import BadArguments
 from dibs.model import codec
+lazy from dibs.model.serialization.value_paths import walk
 
 
 class Normalizer:
@@ -31,10 +34,14 @@ class Normalizer:
 
     def _convert(self, value: Any) -> Any:
         if type(value) in codec.SCALARS:
+            if type(value) is float and not math.isfinite(value):  # JSON has only null for them
+                return {"float": repr(value)}
             return int(value) if type(value) is float and value.is_integer() else value
         if isinstance(value, set | frozenset):
             self.has_set = True
             return sorted(map(self._convert, value), key=msgspec.json.encode)
+        if isinstance(value, frozendict | deque) and any(isinstance(part, set | frozenset) for part in walk(value)):
+            value = dict(value) if isinstance(value, frozendict) else list(value)  # its JSON has this process's order
         if isinstance(value, list | tuple):
             return list(map(self._convert, value))
         if isinstance(value, dict):
@@ -45,7 +52,7 @@ class Normalizer:
                 return self._convert(fields)
         if hasattr(value, "get_secret_value") and not self._is_basic:
             raise BadArguments(f"A {type(value).__name__} cannot be part of a key. Name the other parameters.")
-        return self._convert(codec.decode(codec.encode(value, is_basic=self._is_basic)))
+        return self._convert(codec.decode(codec.encode(value, is_basic=self._is_basic, is_exact=True)))
 
     def _read_fields(self, value: Any) -> dict[str, Any] | None:
         return _fields(value)

@@ -10,6 +10,7 @@ lazy from msgspec import Raw
 from dibs.errors import BadArguments
 from dibs.model import codec
 from dibs.model.flows import known_arguments
+lazy from dibs.model.body import Arguments
 lazy from dibs.model.message import Message
 
 
@@ -20,10 +21,8 @@ class Parameters(Protocol):
         """Return the parameters that name the arguments of this call."""
         ...
 
-    def decode_each(
-        self, args: Sequence[Raw | None], kwargs: Mapping[str, Raw | None]
-    ) -> tuple[list[Any], dict[str, Any]]:
-        """Decode the JSON of each argument."""
+    def decode_each(self, call: Arguments) -> tuple[list[Any], dict[str, Any]]:
+        """Decode each argument."""
         ...
 
 
@@ -34,18 +33,18 @@ def read_arguments(message: Message, signature: Parameters | None) -> dict[str, 
     """
     if message.task is None:
         return {}
-    args, kwargs = known_arguments(message)
+    call = known_arguments(message)
     if signature is not None:
         with suppress(BadArguments, TypeError):  # another app prepared the call, or a decorator adds arguments
-            positional, named = signature.decode_each(args, kwargs)
+            positional, named = signature.decode_each(call)
             bound = signature.shown_for(positional, named).bind(*positional, **named)
             bound.apply_defaults()
             return bound.arguments
     return {
-        "args": tuple(map(_decode_untyped, args)),
-        "kwargs": {name: _decode_untyped(value) for name, value in kwargs.items()},
+        "args": tuple(map(_decode_untyped, call.args)),
+        "kwargs": {name: _decode_untyped(value) for name, value in call.kwargs.items()},
     }
 
 
-def _decode_untyped(value: Raw | None) -> Any:
-    return ... if value is None else codec.decode(bytes(value))
+def _decode_untyped(value: Raw) -> Any:
+    return codec.decode(bytes(value)) if value else ...

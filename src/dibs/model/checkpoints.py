@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from dibs.model.headers import CHECKPOINT, JOURNAL, SNOOZE_REASON, SNOOZES, STEPS
 from dibs.model.message import Message, new_id, without_headers
+from dibs.model.stored_values import join, split
 from dibs.model.url import mask
 
 #: The most bytes of JSON in all checkpoints of a job.
@@ -51,6 +52,18 @@ class Saved(msgspec.Struct, frozen=True, omit_defaults=True):
     resumed: int = 0
     #: The number of items in each stream at the last change.
     written: dict[str, int] = {}
+    #: The fixes of those `values` that have any. See `dibs.model.stored_values`.
+    fixes: dict[str, msgspec.Raw] = {}
+
+    def stored(self) -> dict[str, bytes]:
+        """Return each value with its fixes."""
+        return {name: join(bytes(data), bytes(self.fixes.get(name, b""))) for name, data in self.values.items()}
+
+    def with_stored(self, stored: Mapping[str, bytes]) -> Saved:
+        """Return the header with other values."""
+        parts = {name: split(data) for name, data in stored.items()}
+        values = {name: msgspec.Raw(json) for name, (json, _) in parts.items()}
+        return replace(self, values=values, fixes={name: msgspec.Raw(own) for name, (_, own) in parts.items() if own})
 
     def encode(self) -> str:
         """Return the header."""
@@ -58,7 +71,7 @@ class Saved(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def digest(self) -> int:
         """Return a number that changes with `values`."""
-        return zlib.crc32(msgspec.json.encode(sorted((name, bytes(data)) for name, data in self.values.items())))
+        return zlib.crc32(msgspec.json.encode(sorted(self.stored().items())))
 
     def is_empty(self) -> bool:
         """Tell whether the job has saved nothing."""

@@ -1,4 +1,4 @@
-"""Values as JSON, and back.
+"""Values as plain JSON, and back, for headers, keys and raw messages. `dibs.values` builds on it.
 
 Never pickle, because any program can write to a queue.
 """
@@ -7,8 +7,7 @@ import datetime as dt
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, MappingView
-from contextlib import suppress
+from collections.abc import Callable, Mapping, MappingView
 from typing import Any
 
 import msgspec
@@ -22,6 +21,7 @@ from dibs.model.serialization.numpy_scalars import from_numpy
 from dibs.model.serialization.pydantic_values import is_from_pydantic, write_model, write_value
 from dibs.model.serialization.text_types import is_textual
 from dibs.model.sizes import HEADER_BYTES, find_amqp_change
+lazy from dibs.model.serialization.value_paths import walk
 
 #: Values of these types come back from JSON as they were, without an annotation.
 SCALARS = frozenset((str, int, float, bool, type(None)))
@@ -30,11 +30,12 @@ _HOPELESS_HEADER_BYTES = 16 * HEADER_BYTES
 #: A longer range is refused, because it takes no memory until it is converted.
 _LONGEST_RANGE = 1_000_000
 PREPARED_CALL = "a prepared call has no JSON form. To run it and use its result, write task.prepare(...).output"
-_HAS_NAN = "The value contains NaN or infinity, which have no JSON form."
+#: How pydantic writes a secret.
+_STARS = b"**********"
 
 
 class Unwritten:
-    """The base of a placeholder for another job's result. Only `encode_with` can write it."""
+    """The base of a placeholder for another job's result. Only `encoder_with` can write it."""
 
     __slots__ = ()
 
@@ -47,70 +48,48 @@ class HasPlaceholder(BadOption):
     """A value has a placeholder. Calls and results catch this, so that other values need no search for one."""
 
 
-def encode(value: Any, *, is_basic: bool = False) -> bytes:
-    """Return a value as JSON. `is_basic` refuses lazy texts, pydantic's types, and models that would change.
+def encode(value: Any, *, is_basic: bool = False, is_exact: bool = False) -> bytes:
+    """Return a value as JSON. `is_exact` refuses a model that would change; `is_basic` also pydantic's types and lazy texts.
 
     Raises:
         BadArguments: it has no JSON form.
         HasPlaceholder: it has a placeholder.
     """
-    if value is None:  # the usual result; this skips the search for NaN
-        return b"null"
     try:
-        data = (_BASIC_ENCODER if is_basic else ENCODER).encode(value)
-        has_nan = data.find(b"null") >= 0 and contains_nan(value)  # faster than `in`
+        data = (_BASIC_ENCODER if is_basic else _EXACT_ENCODER if is_exact else ENCODER).encode(value)
+        if type(value) not in (str, type(None)) and (data.find(b"null") >= 0 or data.find(_STARS) >= 0):
+            _refuse_unwritten(value)
     except HasPlaceholder:
         raise
     except Exception as error:  # noqa: BLE001 -- a value's own conversion runs here, and may raise anything
-        raise _unwritable(error) from None
-    if has_nan:
-        raise BadArguments(_HAS_NAN)
+        raise BadArguments(f"The value can't be written as JSON: {one_line(error)}.") from None
     return data
+
+
+def _refuse_unwritten(value: Any) -> None:
+    """Raise for a part that JSON has only as null or as stars."""
+    for part in map(from_numpy, walk(value)):
+        if isinstance(part, float) and not math.isfinite(part):
+            raise TypeError("NaN and infinity have no JSON form")
+        if hasattr(type(part), "get_secret_value"):
+            raise refuse_value(part)
 
 
 def has_placeholder(value: Any) -> bool:
-    """Tell whether a value needs `encode_with`."""
-    try:
-        encode(value)
-    except (BadArguments, HasPlaceholder) as error:
-        return isinstance(error, HasPlaceholder)
-    return False
+    """Tell whether a value needs `encoder_with`."""
+    return type(value) not in SCALARS and any(isinstance(part, Unwritten) for part in walk(value, skips=SCALARS))
 
 
-def encode_with(value: Any, write: Callable[[Unwritten], str]) -> bytes:
-    """Return a value as JSON, with the text that `write` returns for each placeholder. See `encode`."""
-
-    def convert(part: Any) -> Any:
-        return write(part) if isinstance(part, Unwritten) else _to_json(part)
-
-    try:
-        data = msgspec.json.encode(value, enc_hook=convert)
-        has_nan = data.find(b"null") >= 0 and contains_nan(msgspec.to_builtins(value, enc_hook=convert))
-    except Exception as error:  # noqa: BLE001 -- see `encode`
-        raise _unwritable(error) from None
-    if has_nan:
-        raise BadArguments(_HAS_NAN)
-    return data
+def encoder_with(write: Callable[[Unwritten], str]) -> Callable[[Any], bytes]:
+    """Return a function like `ENCODER.encode` that writes the text which `write` returns for each placeholder."""
+    return msgspec.json.Encoder(
+        enc_hook=lambda part: write(part) if isinstance(part, Unwritten) else to_json(part)
+    ).encode
 
 
 def find_secrets(value: Any) -> list[Encrypted]:
-    """Return the secrets in a value. A part that has no JSON form is skipped."""
-    found: list[Encrypted] = []
-
-    def convert(part: Any) -> Any:
-        if Encrypted in type(part).__mro__:
-            found.append(part)
-        else:
-            with suppress(Exception):  # see `encode`
-                return _to_json(part)
-        return None
-
-    msgspec.json.encode(value, enc_hook=convert)
-    return found
-
-
-def _unwritable(error: Exception) -> BadArguments:
-    return BadArguments(f"The value can't be written as JSON: {one_line(error)}.")
+    """Return the secrets in a value."""
+    return [part for part in walk(value, skips=SCALARS) if Encrypted in type(part).__mro__]
 
 
 def decode(data: bytes) -> Any:
@@ -171,7 +150,8 @@ def check_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
                 f"The headers have over {_HOPELESS_HEADER_BYTES} bytes; at most {HEADER_BYTES} fit. Put large values "
                 "into the body."
             )
-        if any(isinstance(leaf, int) and not -(2**63) <= leaf < 2**64 for leaf in _leaves(value)):
+        parts = [value] if type(value) in SCALARS else walk(value, skips=frozenset([str]))
+        if any(isinstance(part, int) and not -(2**63) <= part < 2**64 for part in parts):
             raise BadArguments(f"Header {name!r}: an integer of over 64 bits. Send it as text.")
     return {from_numpy(name): _without_numpy(value) for name, value in headers.items()}
 
@@ -215,7 +195,7 @@ def copy_job_headers(headers: Mapping[str, Any]) -> dict[str, Any]:
     return copied
 
 
-def _to_json(value: Any, *, is_basic: bool = False) -> Any:
+def to_json(value: Any, *, is_basic: bool = False, is_exact: bool = False) -> Any:
     """Convert a value that msgspec does not support into one that it does."""
     if isinstance(value, Unwritten):
         raise HasPlaceholder(
@@ -226,7 +206,7 @@ def _to_json(value: Any, *, is_basic: bool = False) -> Any:
     if value is CallMark:
         raise TypeError(PREPARED_CALL)
     if callable(getattr(value, "model_dump", None)) and not isinstance(value, type):
-        return write_model(value, is_exact=is_basic)
+        return write_model(value, is_exact=is_basic or is_exact)
     if (builtin := from_numpy(value)) is not value:
         return builtin
     if isinstance(value, dt.datetime) and value != value:  # noqa: PLR0124 -- pandas' NaT is a datetime of the year 1
@@ -263,24 +243,6 @@ def one_line(error: Exception) -> str:
     return " ".join(str(error).split()).removesuffix(".") or type(error).__name__
 
 
-def contains_nan(value: Any) -> bool:
-    """Tell whether a value contains NaN or infinity; msgspec would write it as null."""
-    return any(isinstance(leaf, float) and not math.isfinite(leaf) for leaf in _leaves(value))
-
-
-def _leaves(value: Any) -> Iterator[Any]:
-    """Yield the scalars in a value."""
-    waiting = [msgspec.to_builtins(value, enc_hook=_to_json)]
-    while waiting:
-        match waiting.pop():
-            case dict() as items:
-                waiting += items.values()
-            case list() | tuple() as items:
-                waiting += items
-            case leaf:
-                yield leaf
-
-
 #: Types that libraries such as pendulum subclass, and others that msgspec lacks, each with its conversion.
 _TO_BUILTIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (str, str.__str__),
@@ -294,6 +256,7 @@ _TO_BUILTIN: tuple[tuple[type, Callable[[Any], Any]], ...] = (
     (deque, list),
     (Encrypted, write_secret),
 )
-ENCODER = msgspec.json.Encoder(enc_hook=_to_json)
-_BASIC_ENCODER = msgspec.json.Encoder(enc_hook=lambda value: _to_json(value, is_basic=True))
+ENCODER = msgspec.json.Encoder(enc_hook=to_json)
+_BASIC_ENCODER = msgspec.json.Encoder(enc_hook=lambda value: to_json(value, is_basic=True))
+_EXACT_ENCODER = msgspec.json.Encoder(enc_hook=lambda value: to_json(value, is_exact=True))
 _ANY = msgspec.json.Decoder()

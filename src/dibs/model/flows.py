@@ -2,7 +2,8 @@
 
 Every member has the header and the tag `dibs-flow`. A member that waits has the key `inputs` in its body, so that no
 worker of any version can run it. Its placeholders are texts with a random marker, which no user's text can contain.
-`release` replaces them without decoding the arguments. Brokers read bodies only through this module.
+`release` replaces them, and those for their fixes, without decoding the arguments.
+Brokers read bodies only through this module.
 """
 
 import os
@@ -19,7 +20,8 @@ from dibs.errors import MessageTooLarge
 from dibs.model.headers import FLOW, NEEDED, TAGS
 from dibs.model.keys import read_keys, with_keys
 from dibs.model.message import Message
-from dibs.outcome import MOST_RESULT_BYTES, RESULT_BYTES, Done, advise_on_size, done_with
+from dibs.model.stored_values import join, json_of, read_fixes, split
+from dibs.outcome import MOST_RESULT_BYTES, Done
 lazy from dibs.model.body import Awaited, Body, as_written, read_body, read_runnable
 lazy from dibs.model.tracebacks import raised_in
 
@@ -38,6 +40,8 @@ __all__ = [
     "check_size",
     "death_detail",
     "finish",
+    "fix_placeholder",
+    "is_result_needed",
     "inputs_of",
     "known_arguments",
     "membership_of",
@@ -93,7 +97,7 @@ class InputEnd(msgspec.Struct, frozen=True, gc=False):
 
     job: str
     status: Literal["done", "dead", "cancelled"]
-    #: JSON. None unless the job is done and its result was kept.
+    #: See `dibs.model.stored_values`. None unless the job is done and its result was kept.
     result: bytes | None = None
     #: Why the result of a done job was not kept, or `death_detail` of a dead one.
     detail: str = ""
@@ -152,12 +156,12 @@ class Stencil:
         position = self._add(job, _MUST_SUCCEED * must_succeed | _NEEDS_RESULT | _IS_PRIVATE * is_private)
         return f"{_opening(self._marker)}{'output' if must_succeed else 'ended'}:{position}"
 
-    def write(self, call: bytes, *, result: bytes = b"", delay: int = 0, most_bytes: int = RESULT_BYTES) -> bytes:
+    def write(self, call: bytes, *, result: bytes = b"", delay: int = 0, most_bytes: int = 0) -> bytes:
         """Return the body of a job that waits. `delay` is in ms, and `most_bytes` is the limit of `result`."""
         jobs = list(zip(self._positions, self._flags, strict=True))
-        inputs = Awaited(jobs, self._marker, delay, 0 if most_bytes == RESULT_BYTES else most_bytes)
-        body = read_runnable(call)
-        return Body(body.args, body.kwargs, msgspec.Raw(result), inputs).encode()
+        inputs = Awaited(jobs, self._marker, delay, 0 if most_bytes == MOST_RESULT_BYTES else most_bytes)
+        own, (json, fixes) = read_runnable(call), map(msgspec.Raw, split(result))
+        return Body(own.args, own.kwargs, own.names, own.fixes, json, fixes, inputs).encode()
 
     def _add(self, job: str, flags: int) -> int:
         position = self._positions.setdefault(job, len(self._flags))
@@ -165,6 +169,17 @@ class Stencil:
             self._flags.append(0)
         self._flags[position] |= flags
         return position
+
+
+def fix_placeholder(placeholder: str) -> tuple[str, str]:
+    """Return the kind of a placeholder, "output" or "ended", and the placeholder for the fix of its result."""
+    opening, kind, position = placeholder.rsplit(":", 2)
+    return kind, f"{opening}:{kind}-fix:{position}"
+
+
+def is_result_needed(message: Message) -> bool:
+    """Tell whether a job is a dead letter if its result cannot be stored."""
+    return NEEDED in message.headers or (message.keep > 0 and not message.is_private)
 
 
 def inputs_of(message: Message) -> list[Input]:
@@ -210,27 +225,23 @@ def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
 def finish(message: Message, ends: Iterable[InputEnd]) -> Done | None:
     """Return the outcome of a fan-out whose inputs have ended. For any other job, return None without reading `ends`.
 
-    A result that is missing or too large is only not kept. But if another job needs it, this returns None too.
-    After `release`, a worker then checks it against the task's present limit, also after a replay.
+    If a result that is needed is missing or too large, this returns None too. After `release`, a worker then checks it
+    against the task's present limit, also after a replay.
     """
     body = _read(message.body, b'"result"')
     if body is None or body.inputs is None or not body.result:
         return None
-    most_bytes = body.inputs.most_bytes or RESULT_BYTES
-    try:
-        outcome = done_with(_fill_all(bytes(body.result), body.inputs, ends), message, most_bytes)
-    except _TooLarge:
-        reason = f"over {FILLED_BYTES} bytes of JSON; the limit is {most_bytes}. {advise_on_size(FILLED_BYTES)}"
-        outcome = Done(None, f"The result is not kept: {reason}")
-    except _Unusable as error:
-        outcome = Done(None, f"The result is not kept. {'A child has no result.' if message.is_private else error}")
-    return outcome if isinstance(outcome, Done) and (outcome.result or NEEDED not in message.headers) else None
+    with suppress(_Unusable):
+        result = _fill_all(_result_in(body), body.inputs, ends)
+        if len(result) <= (body.inputs.most_bytes or MOST_RESULT_BYTES):
+            return Done(result)
+    return None if is_result_needed(message) else Done()
 
 
 def with_problem(message: Message, problem: str) -> Message:
     """Return a job that its worker buries with reason `bad-arguments` and this text. Its placeholders stay."""
-    body = read_body(message.body) or Body()
-    return replace(message, body=Body(body.args, body.kwargs, problem=problem).encode())
+    call = (read_body(message.body) or Body()).only_call()
+    return replace(message, body=replace(call, problem=problem).encode())
 
 
 def problem_of(message: Message) -> str:
@@ -267,34 +278,38 @@ def _fill(name: bytes, inputs: Awaited, ends: dict[str, InputEnd], *, is_short: 
     if flags & _IS_PRIVATE:
         reason = end.detail.partition(":")[0] if end.status == "dead" else "The task is private."
         end = InputEnd(job, end.status, None, reason)
-    if is_short and kind == b"ended" and end.result is not None:
+    if is_short and kind.startswith(b"ended") and end.result is not None:
         end = InputEnd(job, end.status, None, NO_ROOM)
+    if kind.endswith(b"-fix"):
+        fixes = split(end.result or b"")[1]
+        return bytes(read_fixes(fixes).untyped if fixes else b"") or b"[]"
     detail = "" if end.result is not None else end.detail[: 2 * DETAIL_CHARACTERS]
     if kind == b"ended":
-        kept = () if end.result is None else (msgspec.Raw(end.result),)
+        kept = () if end.result is None else (msgspec.Raw(json_of(end.result)),)
         return msgspec.json.encode(_Ended(job, end.status, kept, detail))
     if end.result is None:
         raise _Unusable(
             f"The job needs the result of the input {job}, which is {end.status} but has none. {detail}".rstrip()
         )
-    return end.result
+    return json_of(end.result)
 
 
 def result_of(message: Message) -> bytes | None:
     """Return the filled-in result of a job that fanned out and was released. Any other message has none."""
     body = _read(message.body, b'"result"')
-    return None if body is None or body.inputs is not None else bytes(body.result) or None
+    return None if body is None or body.inputs is not None else _result_in(body) or None
 
 
-def known_arguments(message: Message) -> tuple[list[msgspec.Raw | None], dict[str, msgspec.Raw | None]]:
-    """Return the JSON of a member's positional and keyword arguments, or None for one that has a placeholder."""
+def known_arguments(message: Message) -> Body:
+    """Return the call of a member, with empty JSON for each argument that has a placeholder."""
     body = read_body(as_written(message.body, message.headers)) or Body()
     marker = None if body.inputs is None else _opening(body.inputs.marker).encode()
 
-    def known(value: msgspec.Raw) -> msgspec.Raw | None:
-        return None if marker is not None and marker in bytes(value) else value
+    def known(value: msgspec.Raw) -> msgspec.Raw:
+        return msgspec.Raw() if marker is not None and marker in bytes(value) else value
 
-    return list(map(known, body.args)), {name: known(value) for name, value in body.kwargs.items()}
+    kwargs = {name: known(value) for name, value in body.kwargs.items()}
+    return Body(list(map(known, body.args)), kwargs, body.names, body.fixes)
 
 
 def readable_body(body: bytes) -> bytes:
@@ -309,7 +324,7 @@ def readable_body(body: bytes) -> bytes:
         return msgspec.json.encode(f"<{'end' if found[1] == b'ended' else 'output'} of {inputs.jobs[position][0]}>")
 
     placeholder = b'"%b(output|ended):([0-9]{1,9})"' % re.escape(_opening(inputs.marker).encode())
-    return re.sub(placeholder, describe, _without_inputs(parts))
+    return re.sub(placeholder, describe, Body(parts.args, parts.kwargs, parts.names, result=parts.result).encode())
 
 
 def death_detail(reason: str, error: str | None) -> str:
@@ -343,7 +358,11 @@ def check_size(messages: Sequence[Message], most_bytes: int = MOST_BYTES) -> Non
 
 
 def _without_inputs(body: Body) -> bytes:
-    return Body(body.args, body.kwargs, body.result).encode()
+    return replace(body, inputs=None, problem="").encode()
+
+
+def _result_in(body: Body) -> bytes:
+    return join(bytes(body.result), bytes(body.result_fixes))
 
 
 def _opening(marker: str) -> str:

@@ -75,6 +75,9 @@ class Stepped(Entry, frozen=True, tag=STEP_TAG):
     result_bytes: int
     #: So many `Output` entries come directly before it.
     parts: int
+    #: See `Identity`.
+    short_key: bytes = b""
+    defaults: dict[int, int] = {}
 
 
 class Output(Entry, frozen=True, tag=4):

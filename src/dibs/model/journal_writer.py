@@ -52,6 +52,9 @@ class FinishedStep(NamedTuple):
     result: bytes
     #: The items that it has written, by stream.
     items: Mapping[str, list[bytes]]
+    #: See `Identity`.
+    short_key: bytes = b""
+    defaults: Mapping[int, int] = frozendict()
 
 
 class JournalWriter:
@@ -128,7 +131,7 @@ class JournalWriter:
         """Count the size of a step that `take` will get, or raise `MessageTooLarge`."""
         name = step.call[0]
         items = sum(len(item) + _ITEM_OVERHEAD for own in step.items.values() for item in own)
-        self._size_bytes += _STEP_OVERHEAD + len(name) + len(step.result) + items
+        self._size_bytes += _STEP_OVERHEAD + len(name) + len(step.result) + items + 10 * len(step.defaults)
         if self._size_bytes > JOURNAL_BYTES and self._is_full():
             raise MessageTooLarge(f"With step {name}, {_FULL}. Store large data elsewhere, and return its address.")
 
@@ -189,7 +192,7 @@ class JournalWriter:
             for part in _in_parts(deque(items))
         ]
         scope = header.count, header.epoch, header.forgotten.get(step.call[0], 0)
-        facts = step.started, step.ended, len(step.result), len(entries)
+        facts = step.started, step.ended, len(step.result), len(entries), step.short_key, dict(step.defaults)
         return [*entries, encode(Stepped(self._run, self._count(), *step.call, *scope, *facts))]
 
     def _count(self) -> int:

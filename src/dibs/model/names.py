@@ -6,6 +6,8 @@ from uuid import UUID
 from dibs.errors import BadName
 from dibs.text.notices import warn
 
+#: What a program's main module is called: in itself, and in a child that `multiprocessing` spawned.
+MAIN = ("__main__", "__mp_main__")
 #: Longest queue name in UTF-8 bytes: it is the last word of an AMQP routing key of 255 bytes, behind the
 #: words of the delay levels.
 QUEUE_NAME_BYTES = 180

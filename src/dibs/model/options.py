@@ -15,14 +15,14 @@ from typing import Any, Literal, TypedDict
 import msgspec
 from msgspec.structs import force_setattr, replace
 
-from dibs.errors import BadOption
+from dibs.errors import BadArguments, BadOption
 from dibs.model.amounts import ABOVE_ZERO, FINITE, check_integer, check_seconds
 from dibs.model.backoff import Backoff
 from dibs.model.headers import RETRIES, TICK_DISTANCE, TIMEOUT
 from dibs.model.message import DEFAULT_KEEP, DEFAULT_PRIORITY, LONGEST_DELAY, Message, new_id, now_ms
 from dibs.model.names import check_id, check_queue_name
 from dibs.model.serialization.numpy_scalars import from_numpy
-from dibs.outcome import MOST_RESULT_BYTES, RESULT_BYTES, Bury, JobTimeout, Retry, Snooze
+from dibs.outcome import MOST_RESULT_BYTES, Bury, JobTimeout, Retry, Snooze
 from dibs.text import migration_hints
 from dibs.text.spelling import did_you_mean
 
@@ -83,7 +83,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     annotations: Literal["enforce", "warn"] = "enforce"
     on_crash: Literal["rerun", "bury"] = "rerun"
     on_lost: Literal["continue", "stop"] = "continue"
-    max_result_bytes: int = RESULT_BYTES
+    max_result_bytes: int = MOST_RESULT_BYTES
 
     def __post_init__(self) -> None:
         for name, choices in _CHOICES.items():
@@ -124,7 +124,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
         parts = list(_parts(error))
         if any(isinstance(part, (Bury, self.bury_on)) for part in parts):
             return "buried"
-        if attempt > self.retries:
+        if attempt > self.retries or any(isinstance(part, BadArguments) and part._is_final for part in parts):  # noqa: SLF001
             return "failed"
         for part in parts:
             if isinstance(part, Retry):

@@ -15,6 +15,21 @@ from dibs.model.stream_view import StreamView
 CallId = tuple[str, bytes, int]
 
 
+class Identity(NamedTuple):
+    """The identifying arguments of a call. `short_key` survives a new parameter or field that has a default."""
+
+    #: A digest of all of them.
+    key: bytes
+    #: A digest without the parameters and fields that have their defaults. Steps that 0.7.0 or earlier saved lack it.
+    short_key: bytes
+    #: A checksum of each default that was left out, by a checksum of its name.
+    defaults: dict[int, int]
+
+    def agrees_with(self, defaults: dict[int, int]) -> bool:
+        """Tell whether a call with the same `short_key` is equal. A changed default makes it another call."""
+        return all(defaults.get(name, own) == own for name, own in self.defaults.items())
+
+
 class EarlierSteps(NamedTuple):
     """What a job's earlier runs have saved."""
 
@@ -23,6 +38,8 @@ class EarlierSteps(NamedTuple):
     #: The last place, and how many steps up to it the journal lacks.
     last: int
     missing: int
+    #: The entry of each of those calls, by its name, `short_key` and number.
+    by_short_key: dict[CallId, list[Stepped]]
 
 
 def find_steps(entries: Iterable[bytes], header: SavedSteps) -> EarlierSteps:
@@ -30,6 +47,7 @@ def find_steps(entries: Iterable[bytes], header: SavedSteps) -> EarlierSteps:
     decoded = list(map(decode, entries))
     outputs = {(entry.run, entry.serial): entry for entry in decoded if isinstance(entry, Output)}
     found: dict[CallId, list[Output]] = {}
+    by_short_key: dict[CallId, list[Stepped]] = {}
     places, last = set[int](), max(0, header.count)
     for step, counts in _each_step(decoded):
         if step.epoch != header.epoch:
@@ -40,7 +58,8 @@ def find_steps(entries: Iterable[bytes], header: SavedSteps) -> EarlierSteps:
             places.add(step.place)
             if counts and step.generation == header.forgotten.get(step.name, 0):
                 found[step.name, step.key, step.number] = list(filter(None, parts))
-    return EarlierSteps(found, last, last - len(places))
+                by_short_key.setdefault((step.name, step.short_key, step.number), []).append(step)
+    return EarlierSteps(found, last, last - len(places), by_short_key)
 
 
 def list_steps(entries: Iterable[bytes]) -> list[Stepped]:

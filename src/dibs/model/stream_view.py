@@ -11,6 +11,7 @@ from typing import NamedTuple
 from zlib import crc32
 
 from dibs.model.journal import Entry, Kept, Opened, Written
+from dibs.model.stored_values import json_of
 
 _ID = re.compile(r"([0-9]{1,15})-([0-9]{1,15})-([0-9a-f]{8})")
 #: A length that no stream reaches.
@@ -20,14 +21,14 @@ _LINE_ENDS = {b"\n": b" ", b"\r": b" "} | {end.encode(): b"\\u%04x" % ord(end) f
 
 
 class Change(NamedTuple):
-    """Replace the items from `start` on. Each is JSON."""
+    """Replace the items from `start` on. See `dibs.model.stored_values`."""
 
     start: int
     items: list[bytes]
 
     def items_json(self) -> bytes:
         """Return the items as a JSON array on one line, so that none can add a line to a protocol."""
-        data = b"[%s]" % b",".join(self.items)
+        data = b"[%s]" % b",".join(map(json_of, self.items))
         for end, harmless in _LINE_ENDS.items():
             data = data.replace(end, harmless)
         return data

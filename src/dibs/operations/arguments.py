@@ -1,6 +1,6 @@
 """Names the arguments in a stored call, for every list, page and search.
 
-A body has only the names of keyword arguments. The others come from the app's code, or else are positions from 1.
+Positional arguments have names only if the app is known. Otherwise they are numbered from 1.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -41,7 +41,8 @@ class ArgumentNames:
             return None
         if (shape := (task, len(call.args))) not in self._positional:
             self._positional[shape] = self._read_positional(task, call.args)
-        named = dict(zip(self._positional[shape], call.args, strict=False))
+        names = call.names if call.names and task in self.tasks else self._positional[shape]
+        named = dict(zip(names, call.args, strict=False))
         for place in range(len(named), len(call.args)):
             named[str(place + 1)] = call.args[place]
         return named | call.kwargs if call.kwargs else named

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 import msgspec
 
 from dibs.model.serialization.encrypted import with_labels
+from dibs.model.stored_values import json_of
 from dibs.text.escaping import visible
 
 _decode_text = msgspec.json.Decoder(str).decode
@@ -21,7 +22,7 @@ def as_text(items: Iterable[bytes], before: str = "") -> str:
         before: the text that is shown just before them.
     """
     parts = [before]
-    for item in items:
+    for item in map(json_of, items):
         try:
             part = _decode_text(item)
         except msgspec.DecodeError, UnicodeDecodeError, RecursionError:

@@ -78,11 +78,11 @@ def describe(app: Dibs, job: RecordedJob) -> EnqueuedJob:
 def _decode(signature: Signature, message: Message) -> tuple[list[Any], dict[str, Any]]:
     if FLOW not in message.headers:
         return signature.decode_job(message)
-    args, kwargs = known_arguments(message)
+    call = known_arguments(message)
     try:
-        return signature.decode_each(args, kwargs)
+        return signature.decode_each(call)
     except BadArguments:  # an input's result does not fit, so the job dies without its arguments
-        return signature.decode_each([None] * len(args), dict.fromkeys(kwargs))
+        return [...] * len(call.args), dict.fromkeys(call.kwargs, ...)
 
 
 def name_arguments(

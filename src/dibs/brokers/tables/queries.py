@@ -46,7 +46,8 @@ from dibs.ledger.privacy import for_operator
 from dibs.model.checkpoints import count_snoozes, read_saved
 from dibs.model.headers import SNOOZE_REASON, STEPS, read_tags, user_headers
 from dibs.model.message import now_ms
-from dibs.outcome import RESULT_BYTES
+from dibs.model.stored_values import json_of
+from dibs.outcome import LARGE_RESULT_BYTES
 lazy from dibs.brokers.tables import journal
 lazy from dibs.model.body import as_written
 
@@ -132,7 +133,7 @@ SELECT id, note, result, {BODY}, headers, log, (SELECT asked FROM dibs_cancels A
        length(result)
 FROM dibs_jobs LEFT JOIN dibs_notes ON job = id WHERE id IN (SELECT value FROM json_each(?))
 """
-_SMALL_RESULT = f" CASE WHEN length(result) <= {RESULT_BYTES} THEN result END,"
+_SMALL_RESULT = f" CASE WHEN length(result) <= {LARGE_RESULT_BYTES} THEN result END,"
 DETAILS = WHOLE_DETAILS.replace(" result,", _SMALL_RESULT)
 PLACES_OF_IDS = """
 SELECT seq FROM dibs_jobs WHERE id IN (SELECT value FROM json_each(?)) AND +seq < ? ORDER BY +seq DESC
@@ -614,7 +615,7 @@ def _with_details(info: JobInfo, details: list[Any], run_rows: list[list[Any]]) 
         info,
         body=None if info.is_private or (note is not None and not body) else as_written(body, headers),
         headers={} if info.task is None or info.is_private else user_headers(headers),
-        result=None if info.is_private else result,
+        result=None if info.is_private or result is None else json_of(result),
         note=_note_of_large(result_bytes, note) if result_bytes and result is None else note,
         cancel_asked=read_time(asked) if info.status == "running" else None,
         runs=runs,

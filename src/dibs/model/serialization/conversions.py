@@ -3,7 +3,6 @@
 It reads only the names of attributes, because reading one may run a query. They only choose a text.
 """
 
-import enum
 import sys
 from collections.abc import Iterator
 from typing import Any
@@ -19,9 +18,7 @@ _USE_LIST = (
     "Convert the result of values() or values_list() with list(). For database objects, pass their ids, as in "
     "list(rows.values_list('pk', flat=True)), and load the objects in the task"
 )
-_NOT_RESTORED = (
-    'pydantic restores it in a dataclass or a model, but not in every other class, and not with annotations="warn"'
-)
+_NOT_RESTORED = "pydantic restores it in a dataclass or a model, but not in every other class"
 _SAVE_FILE = "Save a file or an upload where the workers can read it, and pass its location"
 _USE_PARTS = "Pass only the values that the task needs from the request"
 #: The advice for a value that has all of these attributes. The first that fits is used.
@@ -57,6 +54,11 @@ def is_job(value: object) -> bool:
     return Value in type(value).__mro__ and hasattr(value, "_source")
 
 
+def is_prepared(value: object) -> bool:
+    """Tell whether this is a `Prepared`, whose fields have the arguments of its call."""
+    return hasattr(type(value), "_no_json")
+
+
 def refuse_class(kind: type) -> TypeError:
     """Return the error for an annotation that no JSON value can be decoded to."""
     names = set(dir(kind))
@@ -84,8 +86,6 @@ def advise_on_value(value: Any) -> str:
         return "Convert a lazy value to what it stands for, as with str() or list()"
     if value.__class__ is not type(value) and value.__class__.__module__ == "builtins":  # Django's `SimpleLazyObject`
         return f"Convert it with {value.__class__.__name__}()"
-    if isinstance(value, enum.Enum):
-        return "Pass its .value"
     names = set(dir(value))
     for needed, advice in _BY_ATTRIBUTES:
         if needed <= names:
@@ -124,12 +124,3 @@ def advise_on_form(kind: type) -> str:
         f"{kind.__name__} holds a list for each key. To send one value per key, convert it with .{method}(). "
         "To send the lists, use dict(data.lists())."
     )
-
-
-def advise_on_change(sent: Any, received: Any) -> str:
-    """Return the conversion with which a value is sent as what it will arrive as, or ""."""
-    if isinstance(sent, enum.Enum):
-        return "To send a member of an enum as plain JSON, pass its .value."
-    if type(received) is str and type(text := str(sent)) is str and text == received:
-        return "To send a value as text, convert it with str()."
-    return ""

@@ -35,6 +35,12 @@ def is_decoded_as_list(hint: Any) -> bool:
     return (typing.get_origin(hint) or hint) in (Iterable, Reversible, Container, Sized)
 
 
+def is_custom_known(kind: Any) -> bool:
+    """Tell whether `from_json` has a form for a class."""
+    is_known = kind is object or hasattr(kind, "model_validate_json") or is_decoded_as_list(kind)
+    return is_known or text_types.is_textual(kind) or is_numpy_scalar(kind) or is_secret(kind)
+
+
 def from_json(kind: type, value: Any) -> Any:
     """Convert a JSON value to a class that msgspec does not know."""
     if kind is object:  # as `Any` is written where that is banned

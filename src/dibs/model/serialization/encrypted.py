@@ -34,19 +34,30 @@ class NotEncrypted(TypeError):
 class Encrypted:
     """The base of `Secret`, which the codec cannot import."""
 
-    __slots__ = ("_changes", "_hint", "_token")
+    __slots__ = ("_fix", "_hint", "_own_classes", "_token")
 
     #: The type to which the decrypted JSON is restored.
     _hint: Any
-    #: How that changes the value from which the secret was made. It shows no data. "" if it was restored instead.
-    _changes: str | None
+    #: The token of the value's JSON, and that of its fixes or "". Only the first one is part of the secret's JSON.
     _token: str
+    _fix: str
+    #: The classes in the value from which it was made. None if it was restored instead.
+    _own_classes: tuple[type, ...] | None
 
     @classmethod
     def _of(cls, token: str, hint: Any) -> Self:
         secret = object.__new__(cls)
-        secret._token, secret._hint, secret._changes = token, hint, ""
+        secret._token, secret._hint, secret._fix, secret._own_classes = token, hint, "", None
         return secret
+
+    def _with(self, hint: Any, fix: str) -> Self:
+        secret = self._of(self._token, hint)
+        secret._fix, secret._own_classes = fix, self._own_classes
+        return secret
+
+    def _restore(self) -> tuple[Any, str]:
+        """Return the value and "", or else None and why it does not fit, without its data. Raises `SecretError`."""
+        raise NotImplementedError
 
 
 def is_secret(hint: Any) -> bool:
@@ -57,7 +68,7 @@ def is_secret(hint: Any) -> bool:
 
 def is_new_secret(value: object) -> bool:
     """Tell whether a value is a secret that was not restored from a token."""
-    return isinstance(value, Encrypted) and value._changes != ""  # noqa: SLF001 -- of this module
+    return isinstance(value, Encrypted) and value._own_classes is not None  # noqa: SLF001 -- of this module
 
 
 def write_secret(secret: Encrypted) -> dict[str, str]:

@@ -3,16 +3,14 @@
 pydantic is never imported first: a program that has such a value has imported it.
 """
 
-import dataclasses
 import functools
-import math
 import sys
 import types
 import typing
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Any, get_args
+from typing import Any
 
 import msgspec
 lazy from pydantic import TypeAdapter
@@ -20,26 +18,9 @@ lazy from pydantic import TypeAdapter
 from dibs.model.serialization.conversions import refuse_value
 from dibs.model.serialization.encrypted import is_secret
 from dibs.model.values import Value
-lazy from dibs.model.serialization.pydantic_bytes import (
-    USE_BASE64,
-    advise_on_invalid,
-    describe_unwritable,
-    find_bytes,
-)
 
-_CONTAINERS = (dict, list, tuple, set, frozenset, deque)
-_JSON_SCALARS = (str, int, float, bool)
-_REVEAL_FIELD = (
-    "If the queue may store it, pass a dict in place of the model, with the text from get_secret_value(). Otherwise "
-    "wrap that dict in dibs.Secret, or look it up in the task"
-)
-_WRAP_MODEL = "A model cannot have a Secret. Give the field the plain value, and pass Secret(model)"
-TAG_MEMBERS = (
-    "JSON does not tell the members of the union apart. Make each member a model with its own Literal field, as in "
-    '`kind: Literal["paid"] = "paid"`, or annotate a single type'
-)
-#: How pydantic writes a secret.
-_STARS = "**********"
+#: The keys of a core schema that show a field of type `Json`, invalid JSON for NaN, or a refused computed field.
+_TELLING = ("type", "ser_json_inf_nan", "extra_fields_behavior")
 #: The most errors of a validation that a message names.
 _NAMED_ERRORS = 5
 
@@ -63,6 +44,12 @@ def make_adapter(hint: Any) -> Any:
     return TypeAdapter(one, config={"ser_json_bytes": "base64", "val_json_bytes": "base64"})
 
 
+def adapter_of_list(hint: Any) -> Any:
+    """Return pydantic's `TypeAdapter` for a list of such values. It may raise anything."""
+    many: Any = types.GenericAlias(list, (hint,))
+    return TypeAdapter(many, config={"arbitrary_types_allowed": True})
+
+
 adapter_of_class: Any = functools.lru_cache(256)(make_adapter)
 
 
@@ -78,132 +65,83 @@ def write_value(value: Any) -> Any:
 
 
 def write_model(model: Any, *, is_exact: bool) -> Any:
-    """Return a model as plain JSON, by alias or by name. Unless `is_exact`, a loose field may come back as its JSON.
+    """Return a model as JSON that its class reads back, if it has such a form, and otherwise by alias.
 
     Raises:
-        TypeError: a field has no JSON form, or would come back as another value. Names the field.
+        TypeError: with `is_exact`, or for a row of a table, neither its aliases nor its names restore the model.
+        ValueError: a field has no JSON form.
     """
-    kind, forms = type(model), []
-    for by_alias in (True, False):
-        forms.append(data := _dump(model, by_alias=by_alias))
+    kind = type(model)
+    is_exact = is_exact or hasattr(model, "_sa_instance_state")  # a table of SQLModel validates nothing
+    if not is_exact and _has_one_form(kind):
+        return msgspec.Raw(kind.__pydantic_serializer__.to_json(model, by_alias=True, warnings=False))
+    expected = model.model_dump(warnings=False) if is_exact else _dump(model)
+    for data in _forms(model, is_exact=is_exact):
         with suppress(ValueError):  # includes pydantic's ValidationError
-            if kind.model_validate_json(msgspec.json.encode(data)).model_dump() == model.model_dump():
+            again = kind.model_validate_json(msgspec.json.encode(data))
+            if (again.model_dump(warnings=False) if is_exact else _dump(again)) == expected:
                 return data
-    if is_exact or hasattr(model, "_sa_instance_state"):  # a table of SQLModel validates nothing
+    if is_exact:
         raise TypeError(
             f"a {kind.__qualname__} does not restore the types of its fields. For a table's row, pass its id and "
             "load it in the task, or convert it to a model that is not a table"
         )
-    problem = ""
-    for data in (*forms, _as_input(model, _dump(model, by_alias=False, round_trip=True))):
-        try:
-            problem = _find_change(model, kind.model_validate_json(msgspec.json.encode(data)))
-        except ValueError as error:
-            if not hasattr(error, "errors"):
-                raise
-            problem = _find_change(model, model) or _describe_unreadable(model, error)
-        if not problem:
-            return data
-    raise TypeError(problem)
+    return _dump(model, by_alias=True)
 
 
-def _describe_unreadable(model: Any, error: Any) -> str:
-    problem = f"it cannot be read back: {describe_invalid(error, type(model))}"
-    if any(each["input"] == _STARS for each in error.errors()):
-        return f"{problem}. That field is a secret, which pydantic does not write. {_REVEAL_FIELD}"
-    return problem + advise_on_invalid(model, error)
+def _forms(model: Any, *, is_exact: bool) -> Iterator[Any]:
+    yield _dump(model, by_alias=True)
+    yield _dump(model)
+    if not is_exact:
+        yield _as_input(model, _dump(model, round_trip=True))
 
 
-def _dump(model: Any, **options: bool) -> Any:
-    try:
-        return model.model_dump(mode="json", **options)
-    except ValueError as failure:  # includes pydantic's error for an unknown type, which names no field
-        if problem := describe_unwritable(model, failure):
-            raise TypeError(problem) from None
-        for name in getattr(type(model), "model_fields", ()):
-            try:
-                model.model_dump(mode="json", include={name}, **options)
-            except ValueError as error:
-                text = f"the field {type(model).__name__}.{name} has no JSON form: {error}"
-                advice = _WRAP_MODEL if "dibs.secret.Secret" in text else "Convert that value, for example with str()"
-                raise TypeError(f"{text}. {advice}") from None
-        raise
+def _dump(model: Any, *, by_alias: bool = False, round_trip: bool = False) -> Any:
+    return model.model_dump(mode="json", by_alias=by_alias, round_trip=round_trip, warnings=False)
 
 
-def _find_change(model: Any, again: Any) -> str:
-    """Describe the first field that has come back as neither its value nor that value's JSON. It shows no data."""
-    pending = [(type(model).__name__, model, again, False)]
-    for field, sent, read, may_be_bytes in pending:
-        if isinstance(sent, Iterator):
-            return f"the field {field} has an iterator, which can be read only once. Annotate and pass a list"
-        if isinstance(sent, float) and not math.isfinite(sent):
-            return f"the field {field} has NaN or infinity, which have no JSON form. Use None"
-        if hasattr(sent, "get_secret_value") and sent != read:
-            return f"the field {field} is a secret, which pydantic does not write. {_REVEAL_FIELD}"
-        if (parts := _pair_parts(sent, read)) is not None:
-            declared = getattr(type(sent), "model_fields", {})
-            for step, part, other in parts:
-                own = declared.get(step[1:])
-                has_bytes = may_be_bytes if own is None else _has_bytes(own.annotation)
-                pending.append((field + step, part, other, has_bytes))
-        elif may_be_bytes and isinstance(sent, bytes) and isinstance(read, str) and read.encode() != sent:
-            return f"the bytes in {field} would arrive as encoded text. Annotate them as plain bytes, not in a union"
-        elif sent != read and (sent is None or type(sent) in _JSON_SCALARS or type(read) not in _JSON_SCALARS):
-            cause = USE_BASE64 if any(find_bytes(sent)) else f"In a union, the cause may be that {TAG_MEMBERS}"
-            return (
-                f"the field {field} comes back from its JSON as another value. Its serializer must write what its "
-                f"validator reads, and the validator must not change a valid value. {cause}"
-            )
-    return ""
+@functools.lru_cache(1024)
+def _has_one_form(kind: Any) -> bool:
+    """Tell whether a model, with all those in it, reads the keys that it writes by alias."""
+    if not kind.model_dump.__module__.startswith("pydantic."):
+        return False
+    pending, found = [kind.__pydantic_core_schema__], set[str]()
+    for node in pending:
+        if isinstance(node, Mapping):
+            if (
+                node.get("validation_alias") != node.get("serialization_alias")
+                or node.get("validate_by_alias") is False
+            ):
+                return False
+            found.update(value for name in _TELLING if type(value := node.get(name)) is str)
+            pending += [
+                part for name, part in node.items() if name not in ("default", "metadata") or "type" not in node
+            ]
+        elif type(node) in (list, tuple):
+            pending += node
+    return found.isdisjoint(("json", "constants")) and not {"computed-field", "forbid"} <= found
 
 
-def _has_bytes(hint: Any) -> bool:
-    return hint is bytes or any(map(_has_bytes, get_args(hint)))
-
-
-def _pair_parts(sent: Any, read: Any) -> list[tuple[str, Any, Any]] | None:
-    """Return the parts of two containers of the same size, each with its step in the name of a field."""
-    if (fields := _fields(sent)) is not None:
-        if (others := _fields(read)) is not None:
-            extras = getattr(sent, "__pydantic_extra__", None) or {}  # their names are data
-            return [("" if name in extras else f".{name}", fields.get(name), others[name]) for name in others]
-        sent = sent.model_dump() if hasattr(sent, "model_dump") else fields
-    if not isinstance(read, _CONTAINERS) or not isinstance(sent, _CONTAINERS):
-        return None
-    if len(sent) != len(read) or isinstance(sent, dict) != isinstance(read, dict):
-        return None
-    if isinstance(sent, dict) and isinstance(read, dict):
-        sent, read = [*map(_key_text, sent), *sent.values()], [*map(_key_text, read), *read.values()]
-    elif isinstance(read, set | frozenset):  # it has another order
-        return [] if sent == read else None
-    return [("", *pair) for pair in zip(sent, read, strict=True)]
-
-
-def _key_text(key: Any) -> Any:
-    return str(key).lower() if type(key) in {int, float, bool} else key
-
-
-def _fields(value: Any) -> dict[str, Any] | None:
-    """Return the fields that a model or a dataclass writes; None for another value."""
-    if (declared := getattr(type(value), "model_fields", None)) is not None:
-        return {name: each for name, each in value if name not in declared or not declared[name].exclude}
-    if dataclasses.is_dataclass(value):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    return None
+def _has_fields(value: Any) -> bool:
+    return hasattr(type(value), "model_fields") or hasattr(type(value), "__dataclass_fields__")
 
 
 def _as_input(value: Any, data: Any) -> Any:
     """Return the `data` of a value with the keys that validation reads."""
     if getattr(type(value), "__pydantic_root_model__", False):
         return _as_input(value.root, data)
-    if isinstance(data, dict) and _fields(value) is not None:
+    if isinstance(data, dict) and _has_fields(value):
         written: dict[str, Any] = {}
         for name, item in data.items():
             *parents, key = _input_path(type(value), name)
             holder = functools.reduce(lambda outer, step: outer.setdefault(step, {}), parents, written)
             holder[key] = _as_input(getattr(value, name, None), item)
         return written
-    if isinstance(value, _CONTAINERS) and isinstance(data, dict | list) and len(value) == len(data):
+    if (
+        isinstance(value, dict | list | tuple | set | frozenset | deque)
+        and isinstance(data, dict | list)
+        and len(value) == len(data)
+    ):
         if isinstance(data, list):
             return list(map(_as_input, value, data))
         if isinstance(value, dict):

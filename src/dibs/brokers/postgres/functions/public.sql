@@ -118,7 +118,9 @@ BEGIN
         error := CASE WHEN NOT known.is_private OR known.reason = 'dependency' THEN known.error END;
     ELSIF known.state = 4 THEN
         status := 'done';
-        result := CASE WHEN NOT known.is_private THEN convert_from(known.result, 'UTF8') END;
+        -- The JSON ends at a zero byte. See model/stored_values.py.
+        result := CASE WHEN NOT known.is_private THEN convert_from(
+            substr(known.result, 1, position('\x00'::bytea IN known.result || '\x00'::bytea) - 1), 'UTF8') END;
         reason := CASE WHEN result IS NULL THEN known.note END;
     ELSIF known.state = 5 THEN
         status := 'cancelled';

@@ -16,7 +16,7 @@ from dibs.brokers.tables.queries import FITS, IN_SCOPE
 from dibs.brokers.tables.schema import select_list
 from dibs.brokers.tables.states import CANCELLED, DEAD, DELAYED, DONE, PARKED, READY
 from dibs.ledger.statistics import Minute
-from dibs.outcome import RESULT_BYTES
+from dibs.outcome import LARGE_RESULT_BYTES
 
 #: The bits of `:statuses` that select finished jobs.
 _FINISHED = 1 << DONE | 1 << CANCELLED
@@ -129,7 +129,7 @@ AND CASE WHEN name = :name AND text BETWEEN :low AND :high AND number < :before 
 
 # Served by the index of the ids and by primary keys.
 _ANY_LARGE = f"""
-SELECT 1 FROM dibs_finished WHERE length(result) > {RESULT_BYTES} AND seq = ANY (ARRAY(
+SELECT 1 FROM dibs_finished WHERE length(result) > {LARGE_RESULT_BYTES} AND seq = ANY (ARRAY(
     SELECT seq FROM dibs_calls WHERE id IN (SELECT value FROM json_each(?1))
     UNION ALL
     SELECT (SELECT seq FROM dibs_calls WHERE id = job) FROM dibs_merges

@@ -20,6 +20,7 @@ from dibs.model.headers import CHECKPOINT, FLOW, KEYWORDS, SNOOZE_REASON, SNOOZE
 from dibs.model.journal import has_journal
 from dibs.model.keys import read_keys
 from dibs.model.message import Message, now_ms
+from dibs.model.stored_values import join, split
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, Reason, RetryIn, Run
 
 #: In the headers of an entry, this marks a job that waits in the gate. Its keys could reveal private arguments.
@@ -87,6 +88,13 @@ class Settled(msgspec.Struct, frozen=True, tag=1, array_like=True):
     snoozes: tuple[int, str | None] | None = None
     #: The last entry of the run's journal. Without one: empty if the job has a journal, and otherwise None.
     journal: bytes | None = None
+    #: The fixes of `result`, which is plain JSON because other programs read it.
+    fixes: bytes = b""
+
+    @property
+    def stored_result(self) -> bytes | None:
+        """The result with its fixes."""
+        return join(self.result, self.fixes) if self.result and self.fixes else self.result
 
     @property
     def is_final(self) -> bool:
@@ -458,6 +466,7 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedO
     if message.is_private:
         result = error = None
         note = PRIVATE_NOTE if word == "done" else None
+    result, fixes = split(result) if result else (result, b"")
     return kind(
         message.id,
         message.queue,
@@ -483,6 +492,7 @@ def ended(message: Message, outcome: Done | RetryIn | Dead | Cancelled | FannedO
         type(outcome) is RetryIn and outcome.is_snooze,
         _snoozes(latest) if SNOOZES in latest.headers else None,
         b"" if message.headers and has_journal(message.headers) else None,
+        fixes,
     )
 
 

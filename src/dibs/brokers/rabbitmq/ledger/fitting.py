@@ -71,10 +71,10 @@ def _shrink(entry: Entry, limit: int) -> list[Entry]:  # noqa: PLR0911 -- one ca
             return [replace(entry, ids=ids[: len(ids) // 2]), replace(entry, ids=ids[len(ids) // 2 :])]
         case Appended(entries=[_, _, *_] as added, offset=None):
             return [replace(entry, entries=[each]) for each in added]
-        case Settled(result=bytes(result)) if len(result) > sum(map(len, entry.log)):
+        case Settled(stored_result=bytes(result)) if len(result) > sum(map(len, entry.log)):
             note = _note("result", len(result), limit)
             _log.warning("%s job=%s", note, entry.id)
-            return [replace(entry, result=None, note=note)]
+            return [replace(entry, result=None, fixes=b"", note=note)]
         case Settled(log=[_, *_] as lines) | Noted(log=[_, *_] as lines):
             return [replace(entry, log=lines[len(lines) // 2 + 1 :])]
         case Noted(checkpoint=str()):

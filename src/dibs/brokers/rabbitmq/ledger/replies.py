@@ -381,7 +381,7 @@ def _resolve(future: Future[Ending | None], ending: Ending | None) -> None:
 def _ending_of(entry: Settled) -> Ending:
     match entry.outcome:
         case "done":
-            return Ending(status="done", result=entry.result, note=entry.note)
+            return Ending(status="done", result=entry.stored_result, note=entry.note)
         case "dead":
             return Ending(status="dead", reason=entry.reason, error=entry.error)
         case _:
@@ -391,4 +391,4 @@ def _ending_of(entry: Settled) -> Ending:
 def _bytes_of(entry: Settled | Merged) -> int:
     if isinstance(entry, Merged):
         return 500 if entry.call is None else 500 + len(entry.call.body or b"")
-    return 500 + len(entry.result or b"") + len(entry.error or "") + sum(map(len, entry.log))
+    return 500 + len(entry.result or b"") + len(entry.fixes) + len(entry.error or "") + sum(map(len, entry.log))

@@ -220,7 +220,7 @@ class ResultWatcher:
                         ]
 
     def _pass(self, entry: Settled) -> None:
-        self._room -= _ENTRY_BYTES + len(entry.result or b"") + sum(map(len, entry.log))
+        self._room -= _ENTRY_BYTES + len(entry.result or b"") + len(entry.fixes) + sum(map(len, entry.log))
         self.passed.setdefault(entry.id, entry)
 
     def _take_live(self, batch: Batch) -> None:

@@ -15,14 +15,14 @@ from dibs.brokers.sql.ledger.watchers import FORGOTTEN
 from dibs.brokers.tables import queries
 from dibs.brokers.tables.connection import Connection
 from dibs.ledger.job_info import ENDED, Ending, Status
-from dibs.outcome import RESULT_BYTES
+from dibs.outcome import LARGE_RESULT_BYTES
 
 # Served by the index of the ids and by primary keys. It ends with the columns of `queries.to_ending`.
 GLANCE = f"""
 SELECT id, queue,
        CASE WHEN queue LIKE '%.%' THEN (SELECT 1 FROM dibs_queues WHERE name = queue AND {IS_UNCLAIMED}) END,
        due, state, private, task, length(result),
-       CASE WHEN :with_ending = 1 AND length(result) <= {RESULT_BYTES} THEN result END, note, reason,
+       CASE WHEN :with_ending = 1 AND length(result) <= {LARGE_RESULT_BYTES} THEN result END, note, reason,
        CASE WHEN :with_ending = 1 THEN coalesce(death_error, error) END
 FROM dibs_jobs WHERE seq = coalesce(
     (SELECT seq FROM dibs_jobs WHERE id = :id),
@@ -30,7 +30,7 @@ FROM dibs_jobs WHERE seq = coalesce(
 """  # noqa: S608 -- of constants
 # Served by the same. It has a row if one of these jobs has a result that `GLANCE` leaves out.
 ANY_LARGE = f"""
-SELECT 1 FROM dibs_jobs WHERE length(result) > {RESULT_BYTES} AND seq IN (SELECT seq FROM dibs_jobs WHERE id IN (
+SELECT 1 FROM dibs_jobs WHERE length(result) > {LARGE_RESULT_BYTES} AND seq IN (SELECT seq FROM dibs_jobs WHERE id IN (
     SELECT value FROM json_each(?1)
     UNION ALL SELECT job FROM dibs_merges WHERE call IN (SELECT value FROM json_each(?1))))
 """  # noqa: S608 -- of constants

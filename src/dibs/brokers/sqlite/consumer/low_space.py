@@ -13,10 +13,10 @@ from dibs.brokers.sqlite.storage.errors import DiskFull
 from dibs.brokers.sqlite.storage.space import deleting, shrinking
 from dibs.brokers.sqlite.storage.store import Store
 from dibs.brokers.tables import pruning
-from dibs.model.headers import NEEDED
+from dibs.model.flows import is_result_needed
 from dibs.model.message import Delivery, now_ms
 from dibs.model.tracebacks import without_frames
-from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, bury_needed
+from dibs.outcome import Dead, Done, Outcome, Released, RetryIn, bury_result
 from dibs.text.logformat import one_line
 
 _LOG = logging.getLogger("dibs.sqlite")
@@ -136,11 +136,11 @@ def shorten(outcome: Outcome) -> Outcome:
 
 
 def without_result(delivery: Delivery, outcome: Outcome) -> Outcome:
-    """Return the outcome with a note in place of its result, or a death if another job needs that."""
+    """Return the outcome with a note in place of its result, or a death if that is needed."""
     if not isinstance(outcome, Done) or outcome.result is None:
         return outcome
-    if NEEDED in delivery.message.headers:
-        dead = bury_needed(f"{_NO_RESULT}.", outcome.run)
+    if is_result_needed(delivery.message):
+        dead = bury_result(f"{_NO_RESULT.capitalize()}.", outcome.run)
         _LOG.error("job set aside reason=%s job=%s error=%s", dead.reason, one_line(delivery.message.id), dead.error)
         return dead
     return replace(outcome, result=None, note=_NO_RESULT)

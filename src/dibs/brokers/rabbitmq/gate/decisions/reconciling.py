@@ -313,10 +313,11 @@ def _without_placeholders(call: Message) -> Message:
     """Keep what tags need. The rest of a body grows with the number of inputs."""
     if (body := read_body(call.body)) is None or body.inputs is None:
         return call
-    args, kwargs = known_arguments(call)
+    given = known_arguments(call)
     known = Body(
-        [value or _NULL for value in args],
-        {name: value or _NULL for name, value in kwargs.items()},
+        [value or _NULL for value in given.args],
+        {name: value or _NULL for name, value in given.kwargs.items()},
+        given.names,
         inputs=replace(body.inputs, jobs=body.inputs.jobs[:1]),
     )
     return without_headers(replace(call, body=known.encode()), KEYWORDS)

@@ -59,7 +59,7 @@ class RecordedOutcomes(msgspec.Struct, gc=False):
             self.state = ENDS[entry.outcome]
             self.attempt, self.crashes, self.worker = entry.attempt, entry.crashes, entry.worker
             self.started, self.ended = entry.started, ended
-            self.result, self.reason, self.death_error = entry.result, entry.reason, entry.error
+            self.result, self.reason, self.death_error = entry.stored_result, entry.reason, entry.error
             if entry.note is not None:
                 self.note = entry.note
             return True

@@ -24,7 +24,7 @@ from dibs.errors import MessageTooLarge
 from dibs.model.flows import FLOW, death_detail, membership_of
 from dibs.model.headers import NEEDED
 from dibs.model.message import Message, now_ms
-from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn, Run, bury_needed
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn, Run, bury_result
 from dibs.text.logformat import one_line
 
 _log = logging.getLogger("dibs.rabbitmq")
@@ -141,8 +141,8 @@ def _try_size(message: Message, outcome: Done, worker: str) -> Replacement | Non
 
     def bury(hold: HeldMessage, _error: MessageTooLarge) -> Replacement:
         hold.follow_ups = []
-        reason = f"its {size} bytes of JSON exceed the server's max_message_size."
-        return _replace_end(hold, message, bury_needed(reason, outcome.run), worker)
+        reason = f"Its {size} bytes exceed the server's max_message_size."
+        return _replace_end(hold, message, bury_result(reason, outcome.run), worker)
 
     return LogWrite(message, on_too_large=bury, records=[], trial_bytes=size + _END_BYTES)
 

@@ -155,7 +155,7 @@ def _take_flight(pending: dict[HeldMessage, None]) -> tuple[dict[HeldMessage, No
             holds = list(pending)
             return dict.fromkeys(holds[:count]), dict.fromkeys(holds[count:])
         if hold.entry is not None and hold.entry.result is not None:
-            size += len(hold.entry.result)
+            size += len(hold.entry.result) + len(hold.entry.fixes)
     return pending, {}
 
 
