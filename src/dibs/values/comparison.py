@@ -7,7 +7,7 @@ of annotations: the values are already converted, and each one must arrive exact
 import enum
 from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
-from itertools import compress, count
+from itertools import compress, count, starmap
 from operator import attrgetter, eq, is_, ne
 from typing import Any, NoReturn
 
@@ -64,8 +64,10 @@ class Comparison:
         self.named: dict[str, tuple[Any, Any]] = {}
         #: How often a step has got data that the JSON lacks, and how often a placeholder was met.
         self._copies = self._placeholders = 0
-        #: The records that `_is_same` has met. A private attribute may lead back to its parent.
-        self._seen: set[int] | None = None
+        #: The `id` of each record that `_is_same` has met, and of its copy.
+        self._seen: set[tuple[int, int]] | None = None
+        #: The records whose fields are being compared, and their copies. A private attribute may lead back to them.
+        self._parents: list[tuple[Column, Column]] = []
 
     def find_fix(self, sent: Column, back: Column) -> Fix:
         """Return the steps that turn the column `back` into the column `sent`."""
@@ -96,7 +98,7 @@ class Comparison:
                 )
         return fix
 
-    def _compare_alike(self, sent: Column, back: Column) -> Fix:  # noqa: PLR0911 -- one case per kind of value
+    def _compare_alike(self, sent: Column, back: Column) -> Fix:
         """Compare values of one class with copies of one class."""
         kind: Any = type(sent[0])
         if kind is DATETIME or kind is TIME:
@@ -240,13 +242,23 @@ class Comparison:
 
     def _compare_fields(self, layout: Layout, sent: Column, back: Column) -> Fix:
         if self._seen is not None:
-            new = list({id(each): place for place, each in enumerate(sent) if id(each) not in self._seen}.values())
-            self._seen.update(map(id, sent))
+            pairs = dict(zip(_pair_ids(sent, back), count(), strict=False))
+            if not self._seen:
+                self._seen.update(*starmap(_pair_ids, self._parents))
+            new = [place for pair, place in pairs.items() if pair not in self._seen]
+            self._seen.update(pairs)
             if not new:
                 return []
             sent, back = take(sent, new), take(back, new)
         if self._decoded and all(id(each) in self._decoded for each in sent):
             return []
+        self._parents.append((sent, back))
+        try:
+            return self._compare_state(layout, sent, back)
+        finally:
+            self._parents.pop()
+
+    def _compare_state(self, layout: Layout, sent: Column, back: Column) -> Fix:
         private = layout.read_private(sent)
         if any(private) and not self._is_same(private, layout.read_private(back)):
             _refuse_private(sent[0])
@@ -363,9 +375,14 @@ class _Undecodable(Refusal):
     """The class of a value does not decode its JSON."""
 
 
+def _pair_ids(sent: Column, back: Column) -> Iterator[tuple[int, int]]:
+    return zip(map(id, sent), map(id, back), strict=True)
+
+
 def _is_equal(sent: Any, back: Any) -> bool:
     """An object without `==`, such as a lock that its owner makes, has no value to compare."""
-    if sent is back or type(sent).__eq__ is object.__eq__:
+    kind: Any = type(sent)
+    if sent is back or kind.__eq__ is object.__eq__:
         return True
     answer = sent == back
     return bool(answer.all() if type(answer).__module__ == "numpy" else answer)

@@ -30,6 +30,7 @@ from dibs.values.shapes import Member, Shape
 from dibs.values.standard_types import LEAVES, MAPPINGS, SEQUENCES, as_standard, make_container, refill
 
 _BINARY = (bytes, bytearray)
+_CONTAINERS = SEQUENCES | MAPPINGS
 
 
 class Conversion:
@@ -262,8 +263,8 @@ class Conversion:
                 advice = f". The value has type {type(value).__name__}. Convert it to the annotated type" * is_text
                 raise Misfit(one_line(error) + advice, value) from error
             converted.append(new if self._is_json else _without_loss(value, new, shape))
-        if type(column[0]) in (dict, list) and not self._is_json:
-            refuse_lost(column, converted)
+        if type(column[0]) in _CONTAINERS and not self._is_json:
+            refuse_lost(column if _is_json(column) else codec.decode(write_plain(column)), converted)
         self.decoded.update(id(each) for each in converted if layout_of(type(each)))
         return self._check_again(converted, shape)
 
@@ -285,13 +286,14 @@ def _without_loss(value: Any, new: Any, shape: Shape) -> Any:
         raise Misfit(f"{_unexpected(value, shape)}. Convert it with .encode() or .decode()", value)
     if kind is str and codec.decode(write_plain(value)) != value:
         raise Misfit(f"a text with half of a surrogate pair cannot become a {other.__name__}", value)
-    if kind in SCALARS and other in SCALARS and (new != value or bool in (kind, other)):
+    is_blank = kind is str and new is None  # only a validator does this, and the annotation asks for it
+    if kind in SCALARS and other in SCALARS and not is_blank and (new != value or bool in (kind, other)):
         raise _unexpected(value, shape)
     return new
 
 
 def _unexpected(value: Any, shape: Shape) -> Misfit:
-    names = " | ".join(getattr(member.kind, "__name__", repr(member.kind)) for member in shape.members)
+    names = " | ".join(str(getattr(member.kind, "__name__", member.kind)) for member in shape.members)
     return Misfit(f"Expected `{names or 'nothing'}`, got `{type(value).__name__}`", value)
 
 

@@ -147,7 +147,8 @@ class Member:
     def can_be_sent(self) -> bool:
         """Tell whether the class itself can. Those of its parts are not looked at."""
         kind = self.kind
-        if kind in (Any, Literal) or any(self.concrete in each for each in (SCALARS, LEAVES, SEQUENCES, MAPPINGS)):
+        is_standard = any(self.concrete in each for each in (SCALARS, LEAVES, SEQUENCES, MAPPINGS))
+        if is_standard or kind in (Any, Literal, msgspec.UnsetType):
             return True
         if has_fields(kind) or is_secret(kind) or is_decodable(with_pydantic(self.hint)):
             return True
@@ -171,7 +172,9 @@ class Member:
 def _members(hint: Any, metadata: tuple[Any, ...]) -> Iterator[tuple[Any, tuple[Any, ...]]]:
     origin, args = typing.get_origin(hint), typing.get_args(hint)
     wrapper = origin or hint
-    if origin is typing.Union or origin in _QUALIFIERS:
+    if type(wrapper).__hash__ is None:  # such as `[int]`, which is not a type; no value has this class
+        yield type(repr(hint), (), {"__module__": "builtins"}), ()
+    elif origin is typing.Union or origin in _QUALIFIERS:
         for each in args:
             yield from _members(each, metadata)
     elif origin is Annotated:

@@ -75,11 +75,12 @@ class Layout:
         if name == OTHERS:
             return list(map(_EXTRA, records)) if self.is_model else self._read_undeclared(records, is_private=False)
         if self.is_model:  # reading a deprecated field as an attribute would warn
-            return list(map(dict.get, map(vars, records), repeat(name), repeat(UNSET)))
+            states: Any = map(vars, records)
+            return list(map(dict.get, states, repeat(name), repeat(UNSET)))
         return list(map(getattr, records, repeat(name), repeat(UNSET)))
 
     def read_private(self, records: list[Any]) -> list[Any]:
-        """Return the private attributes of each record. Like `==`, this ignores those that a model does not declare."""
+        """Return the private attributes of each record. Like `==`, it ignores a model's undeclared ones."""
         return list(map(_PRIVATE, records)) if self.is_model else self._read_undeclared(records, is_private=True)
 
     def _read_undeclared(self, records: list[Any], *, is_private: bool) -> list[Any]:
@@ -159,10 +160,12 @@ _EXTRA, _PRIVATE = attrgetter("__pydantic_extra__"), attrgetter("__pydantic_priv
 _MUTABLE, _EMPTY = (list, dict, set), (list, dict, set, tuple, frozenset, frozendict)
 
 
-@functools.lru_cache(1024)
-def layout_of(kind: Any) -> Layout | None:
-    """Return the layout of a class, or None if its objects are not records."""
+def _find_layout(kind: Any) -> Layout | None:
     return Layout(kind) if has_fields(kind) and not typing.is_typeddict(kind) else None
+
+
+#: Returns the layout of a class, or None if its objects are not records.
+layout_of: Callable[[Any], Layout | None] = functools.lru_cache(1024)(_find_layout)
 
 
 def origin_of(kind: Any) -> Any:
