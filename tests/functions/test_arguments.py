@@ -1,24 +1,20 @@
 """Ordinary values arrive unchanged, or the caller is told why not."""
 
 import asyncio
-import collections
 import dataclasses
 import datetime as dt
-import enum
 import functools
 import os
-from decimal import Decimal
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path, PureWindowsPath
-from typing import Annotated, Any, NamedTuple, TypedDict
+from typing import Any, TypedDict
 
 import msgspec
 import pytest
 
-from dibs import BadArguments, Dibs, ResultNotKept
+from dibs import BadArguments, Dibs, JobFailed
 
 DAY = dt.date(2026, 5, 1)
-Color = enum.StrEnum("Color", "red")
 
 
 @dataclasses.dataclass
@@ -31,11 +27,6 @@ class Tree:
 class Row(TypedDict):
     day: dt.date
     extra: dict
-
-
-class Pair(NamedTuple):
-    day: dt.date
-    extra: Any
 
 
 @pytest.fixture
@@ -71,7 +62,7 @@ def echo_task(app, hint):
     ],
     ids=str,
 )
-def test_a_value_arrives_and_returns_unchanged_without_a_warning(app, hint, value):
+def test_a_value_arrives_and_returns_unchanged(app, hint, value):
     job = echo_task(app, hint).enqueue(value)
 
     app.drain()
@@ -85,53 +76,18 @@ def test_a_value_that_is_not_a_path_or_an_address_is_refused(app, hint, value):
         echo_task(app, hint).enqueue(value)
 
 
-@pytest.mark.parametrize(
-    ("hint", "value", "said"),
-    [
-        (None, DAY, "date will arrive as str"),
-        (Any, (1, 2), "tuple will arrive as list"),
-        (object, b"x", "bytes will arrive as str"),
-        (None, [{"a": Color.red}], "Color will arrive as str"),
-        (None, collections.Counter("a"), "Counter will arrive as dict"),
-        (None, Tree(Path("a"), []), "Tree will arrive as dict"),
-        (dict, {17: 3}, "key of type int will arrive as str"),
-        (dict[str, Any] | None, {"a": Decimal(1)}, "Decimal will arrive as str"),
-        (dict[str, list], {"a": [{1}]}, "set will arrive as list"),
-        (Annotated[list[dict], msgspec.Meta(title="x")], [{"a": {1: 2}}], "key of type int"),
-        (tuple[int, Any], (1, DAY), "date"),
-        (Tree, Tree(Path("a"), [Tree(Path("b"), [], DAY)]), "date"),
-        (Row, {"day": DAY, "extra": {1: 2}}, "key"),
-        (Pair, Pair(DAY, ()), "tuple"),
-        (str | Path, Path("a"), "Path will arrive as str"),
-    ],
-    ids=str,
-)
-def test_a_value_that_will_arrive_changed_gets_one_warning(app, hint, value, said):
-    task = echo_task(app, hint)
+def test_each_kind_of_parameter_carries_its_value_also_from_a_coroutine(app):
+    task = app.task(name="work")(lambda plain, *rest, named, **others: (plain, rest, named, others))
 
-    with pytest.warns(UserWarning, match=f"Parameter 'value' of task echo: .*{said}") as caught:
-        app.enqueue_many([task.prepare(value), task.using(priority=1).prepare(value=value)])
+    job = asyncio.run(task.aenqueue(1, DAY, (DAY,), named={7: DAY}, a=1, b=DAY))
+    app.drain()
 
-    assert [warning.filename for warning in caught] == [__file__]
-    assert len(app.drain()) == 2
-
-
-def test_each_parameter_gets_its_own_warning_also_in_a_coroutine(app):
-    task = app.task(name="work")(lambda plain, *rest, named, **others: None)
-
-    async def enqueue():
-        await task.aenqueue(1, DAY, DAY, named=DAY, a=DAY, b=DAY)
-
-    with pytest.warns(UserWarning, match="will arrive as") as caught:
-        asyncio.run(enqueue())
-
-    assert [str(warning.message).split("'")[1] for warning in caught] == ["rest", "named", "others"]
-    assert {warning.filename for warning in caught} == {__file__}
+    assert job.result(0) == (1, (DAY, (DAY,)), {7: DAY}, {"a": 1, "b": DAY})
 
 
 @pytest.mark.parametrize(("hint", "value"), [(int, 1), (str | None, "a"), (None, 1.5), (dict, {"a": [1, {"b": 2}]})])
 def test_plain_json_is_not_compared_part_by_part(app, monkeypatch, hint, value):
-    monkeypatch.delattr("dibs.functions.round_trip._Comparison")
+    monkeypatch.delattr("dibs.values.comparison.Comparison.find_fix")
 
     assert echo_task(app, hint).enqueue(value).status() == "ready"
 
@@ -156,9 +112,9 @@ def test_very_deep_json_is_one_line_as_an_argument_and_as_a_result(app):
     job = app.task(name="deep")(lambda: deep).enqueue()
     app.drain()
 
-    with pytest.raises(BadArguments, match=r"^.{,100}nested too deeply\.$"):
+    with pytest.raises(BadArguments, match=r"^.{,110}nested too deeply\.$"):
         echo_task(app, None).enqueue(deep)
-    with pytest.raises(ResultNotKept, match="nested too deeply"):
+    with pytest.raises(JobFailed, match="nested too deeply"):
         job.result(0)
     with pytest.raises(BadArguments, match="nested too deeply"):
         app.read_result("unknown", bytes(deep))

@@ -165,13 +165,13 @@ def test_a_decorator_that_reads_both_gets_the_keywords_of_another_program(deploy
 def test_keywords_are_stored_in_the_order_of_the_parameters(deploy):
     message = deploy(first)[1].prepare(dry_run=True, account=7).message
 
-    assert (message.body, message.headers) == (b'{"args":[],"kwargs":{"account":7,"dry_run":true}}', {})
+    assert (message.body, message.headers) == (b'{"args":[],"kwargs":{"account":7,"dry_run":true},"names":[]}', {})
 
 
 def test_a_decorated_function_has_its_keywords_stored_by_position(deploy):
     message = deploy(reading_args(first))[1].prepare(dry_run=True, account=7).message
 
-    assert json.loads(message.body) == {"args": [7, True], "kwargs": {}}
+    assert json.loads(message.body) == {"args": [7, True], "kwargs": {}, "names": ["account", "dry_run"]}
     assert message.headers == {KEYWORDS: ["account", "dry_run"]}
 
 

@@ -8,7 +8,7 @@ from django.utils.datastructures import MultiValueDict
 from starlette.datastructures import UploadFile
 from werkzeug.datastructures import FileStorage, ImmutableMultiDict
 
-from dibs import BadArguments, Dibs, ResultNotKept
+from dibs import BadArguments, Dibs, JobFailed
 
 
 def task_for(annotation):
@@ -27,10 +27,9 @@ def test_a_file_must_be_saved_first(wrap):
 def test_a_form_names_the_method_that_converts_it(kind, method):
     form, advice = kind({"size": ["M"]}), rf"convert it with \.{method}\(\)"
 
-    with pytest.warns(Warning, match=advice):
-        task_for(dict).prepare(form)
-    with pytest.raises(BadArguments, match=advice):
-        task_for(dict[str, str]).prepare(form)
+    for annotation in (dict, dict[str, str]):
+        with pytest.raises(BadArguments, match=advice):
+            task_for(annotation).prepare(form)
     assert b'{"size":"M"}' in task_for(dict[str, str]).prepare(getattr(form, method)()).message.body
 
 
@@ -40,7 +39,5 @@ def test_a_task_that_returns_a_job_is_told_what_to_return():
     job = app.task(name="outer")(lambda: {"next": inner.enqueue()}).enqueue()
     app.drain()
 
-    with pytest.raises(
-        ResultNotKept, match=r"type Job has .* its \.id.*prepare\(\.\.\.\)\.output.* result\['next'\]\.$"
-    ):
+    with pytest.raises(JobFailed, match=r"type Job has .* its \.id.*prepare\(\.\.\.\)\.output.* result\['next'\]\."):
         job.result(timeout=0)
