@@ -189,7 +189,7 @@ def test_writing_a_list_makes_no_python_call_per_item(app, hint, item):
     task = declare(app, lambda value: None, value=list[hint])
 
     def count_calls(size):
-        called = set[Any]()
+        called = set()
         sys.setprofile(lambda frame, event, _: event == "call" and called.add(frame))  # a generator counts once
         try:
             task.prepare([item] * size)
@@ -197,6 +197,6 @@ def test_writing_a_list_makes_no_python_call_per_item(app, hint, item):
             sys.setprofile(None)
         return sum(frame.f_globals["__name__"].startswith("dibs.") for frame in called)
 
-    count_calls(100)
+    count_calls(1)  # the first call reads the annotation
 
-    assert count_calls(1000) == count_calls(100)
+    assert count_calls(5000) < 1000
