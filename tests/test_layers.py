@@ -19,6 +19,7 @@ LAYERS = {
     "dibs.text": 0,
     "dibs.process": 0,
     "dibs.schedules": 0,
+    "dibs.values": 1,
     "dibs.functions": 1,
     "dibs.secret": 1,
     "dibs.stream": 1,

@@ -9,6 +9,7 @@ import msgspec
 from dibs.errors import BadOption
 from dibs.model.amounts import check_seconds
 from dibs.model.message import Message, to_datetime
+from dibs.model.stored_values import json_of
 from dibs.model.url import mask
 from dibs.model.values import Value
 
@@ -29,6 +30,8 @@ Reason = Literal[
 ERROR_BYTES = 8192
 #: The default and the highest `max_result_bytes`. With its log, a result fits into RabbitMQ's default of 16 MiB.
 MOST_RESULT_BYTES = 15 * 1024 * 1024
+#: The room for the fixes of the largest result.
+_FIXES_BYTES = 128 * 1024
 #: A larger result is read only on request.
 LARGE_RESULT_BYTES = 1024 * 1024
 #: The number of a job's last log lines that are kept.
@@ -48,7 +51,7 @@ class Run(msgspec.Struct, Value, frozen=True, array_like=True, gc=False):
 class Done(msgspec.Struct, Value, frozen=True, tag="done", array_like=True, gc=False):
     """The task returned."""
 
-    #: The result as `dibs.model.stored_values` describes it; None if it is not kept.
+    #: The result as JSON, which its fixes follow on the way to a broker; None if it is not kept.
     result: bytes | None = None
     #: The reason if the result is not kept.
     note: str | None = None
@@ -256,19 +259,23 @@ def is_reason(value: Any) -> bool:
 
 def done_with(result: bytes, most_bytes: int, run: Run | None = None) -> Done | Dead:
     """Return the outcome of a job that ends with a result which is needed."""
-    if len(result) <= most_bytes:
-        return Done(result, None, run)
-    return bury_result(f"It has {len(result)} bytes; the limit is {most_bytes}. {advise_on_size(len(result))}", run)
+    excess = describe_excess(result, most_bytes)
+    return bury_result(f"it has {excess}", run) if excess else Done(result, None, run)
 
 
-def advise_on_size(result_bytes: int) -> str:
-    """Return the fix for a result that exceeds its task's limit."""
-    if result_bytes <= MOST_RESULT_BYTES:
-        return "Raise the task's max_result_bytes, up to 15 MiB."
-    return "No max_result_bytes is above 15 MiB, so store the data elsewhere, and return its address."
+def describe_excess(result: bytes, most_bytes: int) -> str:
+    """Return the size and the fix for a stored result that is too large, or else ""."""
+    size = len(result) if len(result) <= most_bytes else len(json_of(result))
+    if size <= most_bytes and len(result) <= MOST_RESULT_BYTES + _FIXES_BYTES:
+        return ""
+    advice = "Store the data elsewhere, and return its address."
+    if size <= most_bytes:
+        return f"{len(result):,} bytes with what restores its types; the limit is {MOST_RESULT_BYTES:,}. {advice}"
+    advice = advice if size > MOST_RESULT_BYTES else "Raise the task's max_result_bytes, up to 15 MiB."
+    return f"{size:,} bytes of JSON; the limit is {most_bytes:,}. {advice}"
 
 
 def bury_result(reason: str, run: Run | None = None) -> Dead:
     """Return the outcome of a job whose result cannot be stored. A retry would only repeat its work."""
     advice = "The task has run. After a fix, replay the job. If nothing reads the result, return None or set keep=0."
-    return Dead("failed", clip_error(f"The result cannot be stored. {reason} {advice}"), run=run)
+    return Dead("failed", clip_error(f"The result cannot be stored: {reason} {advice}"), run=run)

@@ -138,11 +138,9 @@ def _encrypt(value: Any) -> tuple[str, str, tuple[type, ...]] | Exception:
             "a Secret, and pass its .output."
         )
     except Refusal as refusal:  # its text may be from the value's own code
-        part = value if refusal.part is None else refusal.part
-        return BadArguments(
-            f"Secret(...): the {type(part).__name__} at {find_path('value', value, part, hides_keys=True) or 'value'} "
-            "cannot be sent. A secret takes the same values as an argument, so not pydantic's SecretStr, for example."
-        )
+        part = value if refusal.part is ... else refusal.part
+        path = find_path("value", value, part, hides_keys=True) or "value"
+        return BadArguments(f"Secret(...): the {type(part).__name__} at {path} cannot be sent, as in an argument.")
     classes = tuple({type(part): None for part in walk(value)}) if fixes else ()
     return key.encrypt(data), key.encrypt(fixes) if fixes else "", classes
 

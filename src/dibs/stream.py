@@ -1,14 +1,15 @@
 """A job's output, which any process can read while the job runs. See `dibs.client.streams` for the readers."""
 
-from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from types import GenericAlias, SimpleNamespace
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, get_type_hints
 
 import msgspec
 
 from dibs.current import IN_STEP, RUNNING, is_beside_job, message_of, watch_of
-from dibs.errors import BadName, LedgerUnavailable, UsageError
+from dibs.errors import BadName, BadTask, LedgerUnavailable, UsageError
 from dibs.functions.places import Place
 from dibs.model.values import Value
+from dibs.process.lazy_property import LazyProperty
 
 T = TypeVar("T")
 
@@ -30,7 +31,7 @@ class Stream(Generic[T]):
     """
 
     _name: str
-    _items: Place
+    _hint: Any
 
     def __init__(self, name: str) -> None:
         raise UsageError(
@@ -47,6 +48,18 @@ class Stream(Generic[T]):
     def __repr__(self) -> str:
         """Name the stream."""
         return f"Stream({self._name!r})"
+
+    @LazyProperty
+    def _items(self) -> Place:
+        """Made at the first use, when the names in the type's own annotations exist."""
+        subject = f"An item of stream {self._name!r}"
+        try:
+            hint = get_type_hints(SimpleNamespace(__annotations__={"item": self._hint}), {}, include_extras=True)[
+                "item"
+            ]
+        except NameError as error:
+            raise BadTask(f"{subject} can't be resolved: {error}. Write the type without quotes.") from None
+        return Place(hint, subject, "item")
 
     def write(self, item: T) -> None:
         """Append an item to the running job's stream, without waiting for the broker. Outside a job, do nothing.
@@ -94,7 +107,7 @@ class _Typed(GenericAlias):
         kind: Any = self.__origin__
         stream = kind.__new__(kind)
         stream._name = str.__str__(name)  # noqa: SLF001 -- msgspec does not write a subclass of str
-        stream._items = Place(self.__args__[0], f"An item of stream {stream._name!r}", "item")  # noqa: SLF001
+        stream._hint = self.__args__[0]  # noqa: SLF001
         return stream
 
 

@@ -45,19 +45,19 @@ def echo(app, hint, seen=None, **options):
 @pytest.mark.parametrize(
     ("hint", "sent", "received"),
     [
-        (Iterable[dt.date], (DAY,), [DAY]),
+        (Iterable[dt.date], (DAY,), (DAY,)),
         (typing.Iterable[int], range(2), [0, 1]),
         (Iterable, {"a": 1}.keys(), ["a"]),
         (Iterable[tuple[str, int]], {"a": 1}.items(), [("a", 1)]),
-        (Container[int], {1}, [1]),
+        (Container[int], {1}, {1}),
         (Reversible[int] | None, [1], [1]),
-        (Sized, deque([1]), [1]),
+        (Sized, deque([1]), deque([1])),
         (str | Iterable[str], "ab", "ab"),
         (dict[str, Iterable[dt.date]], {"a": [DAY]}, {"a": [DAY]}),
         (Days, Days([DAY]), Days([DAY])),
     ],
 )
-def test_an_abstract_collection_arrives_as_a_list(app, hint, sent, received):
+def test_an_abstract_collection_arrives_as_it_is_or_else_as_a_list(app, hint, sent, received):
     task = echo(app, hint, seen := [])
 
     job = task.enqueue(sent)
@@ -78,11 +78,11 @@ def test_an_abstract_collection_is_checked(app, sent, text):
 @pytest.mark.parametrize(
     ("hint", "sent", "received", "text"),
     [
-        (str, 7, 7, "str, but got a value of type int"),
-        (Feed, "secret", "secret", "Feed, but got a value of type str"),
-        (list, None, None, "list, but got a value of type None"),
-        (list[str], ("secret", 1), ["secret", 1], "list[str], but got a value of type list[int | str]"),
-        (int, {"secret": "a"}, {"secret": "a"}, "int, but got a value of type dict[str, str]"),
+        (str, 7, 7, "Expected `str`, got `int`"),
+        (Feed, "secret", "secret", "type Feed has no JSON form"),
+        (list, None, None, "Expected `array`, got `null`"),
+        (list[str], ("secret", 1), ("secret", 1), "Expected `str`, got `int`. It is at value[1]"),
+        (int, {"secret": "a"}, {"secret": "a"}, "Expected `int`, got `object`"),
     ],
 )
 def test_a_misfit_is_passed_on_with_one_warning(app, caplog, hint, sent, received, text):
@@ -93,9 +93,9 @@ def test_a_misfit_is_passed_on_with_one_warning(app, caplog, hint, sent, receive
         app.drain()
 
     (warning,) = warned
-    assert str(warning.message).startswith("Parameter 'value' of task echo is annotated ")
+    assert str(warning.message).startswith("Parameter 'value' of task echo: ")
     assert (text in str(warning.message), "secret" in str(warning.message)) == (True, False)
-    assert (warning.filename, "is annotated" in caplog.text) == (__file__, False)
+    assert (warning.filename, len(caplog.messages)) == (__file__, 0)
     assert (seen, [job.result(timeout=0) for job in jobs]) == ([received] * 4, [received] * 3)
 
 
@@ -112,20 +112,22 @@ class Letter:
 @pytest.mark.parametrize(
     ("hint", "sent", "is_private", "cause"),
     [
-        (Letter, Letter(), False, "Expected `array`, got `null` - at `$.copies_to`"),
-        (list[Letter], [Letter()], True, "Expected `array`, got `null` - at `$[0].copies_to`"),
-        (Letter, {"copies_to": [], "path": "hunter2"}, False, "FileNotFoundError: hunter2"),
-        (Letter, {"copies_to": [], "path": "hunter2"}, True, "FileNotFoundError"),
-        (list[typing.Literal["a"]], ["hunter2"], True, "ValidationError - at `$[0]`"),
+        (Letter, Letter(), False, "Expected `array`, got `null`"),
+        (list[Letter], [Letter()], True, "does not fit"),
+        (Letter, {"copies_to": [], "path": "hunter2"}, False, "hunter2"),
+        (Letter, {"copies_to": [], "path": "hunter2"}, True, "does not fit"),
+        (list[typing.Literal["a"]], ["hunter2"], True, "does not fit"),
     ],
 )
-def test_the_warning_for_a_misfit_names_the_field_and_the_cause(app, caplog, hint, sent, is_private, cause):
+def test_the_warning_for_a_misfit_names_the_cause_unless_the_task_is_private(
+    app, caplog, hint, sent, is_private, cause
+):
     with pytest.warns(UserWarning, match="Parameter 'value'") as caught:
         job = echo(app, hint, [], annotations="warn", private=is_private).prepare(sent)
     echo(Dibs("memory://"), hint, annotations="warn", private=is_private).signature.decode(job.message.body)
 
-    assert f"cannot be restored as that: {cause}. It is passed" in str(caught[0].message)
-    assert caplog.messages == [str(caught[0].message)]
+    texts = [str(caught[0].message), *caplog.messages]
+    assert [(cause in text, "hunter2" in text) for text in texts] == [(True, cause == "hunter2")] * 2
 
 
 def test_a_parameter_with_a_default_gets_a_hint_for_one_that_is_never_sent(app):
@@ -134,11 +136,11 @@ def test_a_parameter_with_a_default_gets_a_hint_for_one_that_is_never_sent(app):
     assert "If only direct calls pass it" in app.task(name="index")(index).signature.find_bad_annotations()[0].fix
 
 
-def test_a_misfit_that_changes_on_its_way_is_named_by_the_type_that_was_sent(app):
+def test_a_misfit_is_named_by_the_type_that_was_sent(app):
     with warnings.catch_warnings(record=True, action="always") as warned:
         echo(app, float, annotations="warn").enqueue(Decimal("1.5"))
 
-    assert "a value of type Decimal will arrive as str" in str(warned[-1].message)
+    assert "The value has type Decimal" in str(warned[-1].message)
 
 
 def test_the_other_arguments_are_still_restored_beside_annotations_that_do_not_work(app):
@@ -150,7 +152,7 @@ def test_the_other_arguments_are_still_restored_beside_annotations_that_do_not_w
     app.drain()
 
     assert job.result(timeout=0) == [2030, 7, [1]]
-    assert [found.what.split("'")[1] for found in mixed.signature.find_bad_annotations()] == ["user", "either"]
+    assert [found.what.split("'")[1] for found in mixed.signature.find_bad_annotations()] == ["user"]
 
 
 def test_a_checkpoint_and_the_parameters_are_enforced_in_any_case(app):
@@ -159,7 +161,7 @@ def test_a_checkpoint_and_the_parameters_are_enforced_in_any_case(app):
         last.save("one")
 
     with pytest.raises(BadArguments, match="Expected `int`"):
-        count.signature.encode_checkpoint("last", "one", may_warn=True)
+        count.signature.place_of("last").write_item("one")
     with pytest.raises(BadArguments, match="does not accept"):
         count.enqueue(1)
 
@@ -170,7 +172,7 @@ def test_an_unknown_choice_is_refused(option):
         Dibs("memory://", defaults={option: "off"})
 
 
-@pytest.mark.parametrize("hint", [Feed, list[Feed] | None, Iterable[Feed], Iterator[int], list | set, "User"])
+@pytest.mark.parametrize("hint", [Feed, list[Feed] | None, Iterable[Feed], Iterator[int], list | Feed, "User"])
 def test_an_annotation_that_cannot_work_is_found_without_a_call(app, hint):
     (found,) = echo(app, hint).signature.find_bad_annotations()
 

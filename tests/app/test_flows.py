@@ -5,7 +5,6 @@ import dataclasses
 import datetime as dt
 import itertools
 import json
-import math
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -135,7 +134,7 @@ def test_given_arguments_are_checked_at_once_and_outputs_at_the_start(app, echo)
         result(app, add.enqueue(echo.prepare("1").output, 2))
 
 
-@pytest.mark.parametrize("bad", [math.nan, object()], ids=["nan", "object"])
+@pytest.mark.parametrize("bad", [iter(()), object()], ids=["iterator", "object"])
 @pytest.mark.parametrize("order", [1, -1])
 def test_a_value_without_a_json_form_is_refused_beside_a_placeholder(echo, bad, order):
     with pytest.raises(BadArguments, match=r"'value'.*JSON"):
@@ -202,8 +201,9 @@ def test_an_ended_gives_the_result_or_raises_as_a_job_does(app, echo):
     def finish(parts: list[Ended[dt.date | None]]) -> None:
         seen.extend(parts)
 
-    large, cancelled = app.task(name="large")(lambda: "x" * 2**20), echo.prepare()
-    calls = [echo.prepare("2030-01-02"), echo.prepare(None), fail.prepare(), large.prepare(), cancelled]
+    day = dataclasses.make_dataclass("Day", [])()
+    unknown, cancelled = app.task(name="unknown")(lambda: day), echo.prepare()
+    calls = [echo.prepare("2030-01-02"), echo.prepare(None), fail.prepare(), unknown.prepare(), cancelled]
     finish.enqueue([call.ended for call in calls])
     app.job(cancelled.id).cancel()
     app.drain()
@@ -218,7 +218,7 @@ def test_an_ended_gives_the_result_or_raises_as_a_job_does(app, echo):
         "KeyError",
         200,
     )
-    with pytest.raises(ResultNotKept, match="the limit is 1048576"):
+    with pytest.raises(ResultNotKept, match=r"cannot be decoded: it has a .*Day"):
         seen[3].result()
     with pytest.raises(ResultCancelled):
         seen[4].result()

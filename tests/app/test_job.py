@@ -98,7 +98,7 @@ def test_info_has_the_whole_life(app: Dibs) -> None:
     info = ended(app, work, 1).info()
 
     assert (info.task, info.queue, info.status, info.attempt) == ("work", "default", "done", 1)
-    assert (info.body, info.result) == (b'{"args":[1],"kwargs":{}}', b"2")
+    assert (info.body, info.result) == (b'{"args":[1],"kwargs":{},"names":["number"]}', b"2")
     assert info.enqueued is not None
     assert info.ended is not None
     assert info.enqueued <= info.ended
@@ -179,15 +179,15 @@ def test_any_job_is_asked_by_its_id_and_decoded_where_its_task_is_known(app: Dib
     assert app.job(job.id).status() == "done"
 
 
-def test_a_job_of_a_task_that_the_asking_app_does_not_know_is_plain_json(app: Dibs) -> None:
+def test_a_job_of_a_task_that_the_asking_app_does_not_know_keeps_its_standard_types(app: Dibs) -> None:
     def work() -> tuple[int, ...]:
         return (1, 2)
 
     job = ended(app, work)
     app.tasks.clear()
 
-    assert app.job(job.id).result() == [1, 2]
-    assert job.result() == [1, 2]
+    assert app.job(job.id).result() == (1, 2)
+    assert job.result() == (1, 2)
 
 
 def test_what_a_consumer_returned_is_the_result_of_its_message(app: Dibs) -> None:
@@ -216,26 +216,22 @@ def test_a_result_that_does_not_fit_the_annotation_is_told(app: Dibs) -> None:
 
 
 def test_an_annotation_without_a_json_form_is_told(app: Dibs) -> None:
-    def work() -> int | set[str] | list[str]:
+    def work() -> int | threading.Thread:
         return 1
 
     with pytest.warns(UserWarning, match="cannot be restored"):
         job = ended(app, work)
-    with pytest.raises(ResultNotKept, match="has no JSON form"):
-        job.result()
+
+    assert job.result() == 1
 
 
-def test_what_has_no_json_form_is_done_and_not_kept(app: Dibs) -> None:
+def test_a_result_without_a_json_form_makes_a_dead_letter(app: Dibs) -> None:
     def work() -> object:
         return object()
 
     job = ended(app, work)
 
-    assert job.status() == "done"
-    with pytest.raises(
-        ResultNotKept,
-        match=r"is done\. The result is not kept\. The value can't be written as JSON: type object has no .*\.$",
-    ):
+    with pytest.raises(JobFailed, match=r"The result cannot be stored: type object has no JSON form"):
         job.result()
 
 

@@ -147,11 +147,11 @@ def test_a_bad_token_is_refused_without_showing_it(set_keys, token, cause):
     assert not [text for text in (OLD[:20], "swordfish") if text in report_of(raised.value)]
 
 
-@pytest.mark.parametrize("value", [{"swordfish": object()}, ["swordfish", float("nan")], "swordfish\udc80"])
+@pytest.mark.parametrize("value", [{"swordfish": object()}, ["swordfish", iter(())]])
 def test_a_value_without_json_is_refused_without_showing_it(set_keys, value):
     set_keys(OLD)
 
-    with pytest.raises(BadArguments, match="has no JSON form") as raised:
+    with pytest.raises(BadArguments, match="cannot be sent") as raised:
         Secret(value)
 
     assert "swordfish" not in report_of(raised.value)

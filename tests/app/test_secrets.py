@@ -4,6 +4,7 @@ import copy
 import datetime as dt
 import enum
 import pickle
+import re
 from collections import deque
 from contextlib import closing
 from dataclasses import dataclass
@@ -24,8 +25,8 @@ from dibs import (
     Ended,
     Every,
     Header,
+    JobFailed,
     Limit,
-    ResultNotKept,
     Retry,
     Secret,
     SecretError,
@@ -370,19 +371,24 @@ def test_a_value_that_does_not_fit_is_never_quoted(app, hint, value):
 
 
 @pytest.mark.parametrize(
-    ("hint", "value", "change"),
-    [
-        (dict, {WORD: DAY}, r"value\[…\], a value of type date will arrive as str"),
-        (dict[str, Any], {"a": WORD, WORD: DAY}, r"value\[…\], a value of type date will arrive as str"),
-        (bytes, WORD + "abc", "value, a value of type str will be decoded as base64"),
-        (Masked, Masked(password=WORD), r"value\.password, the value of an excluded field will be lost"),
-    ],
+    "value", [{WORD: DAY, 7: (WORD, b"\xff")}, [WORD, float("inf")], WORD + "\udc80"], ids=["dict", "inf", "text"]
 )
-def test_a_value_that_would_change_gives_a_warning_without_its_data(app, hint, value, change):
-    with pytest.warns(UserWarning, match=f"in its secret, at {change}") as warned:
+def test_the_value_of_a_secret_arrives_as_it_was_and_no_part_of_it_is_stored_plain(app, value):
+    task = declare(app, Secret[Any])
+
+    job = task.enqueue(Secret(value))
+    app.drain()
+
+    assert task.received[0].value == value == Secret(value).value
+    assert not re.search(rb"swordfish|c3dvcmRmaXNo|tuple|float", job.info().body)
+
+
+@pytest.mark.parametrize(("hint", "value"), [(bytes, WORD + "abc"), (Masked, Masked(password=WORD))])
+def test_a_value_that_would_change_is_refused_without_its_data(app, hint, value):
+    with pytest.raises(BadArguments, match=r"(?i)secret") as refused:
         declare(app, Secret[hint]).enqueue(Secret(value))
 
-    assert WORD not in str(warned[0].message)
+    assert WORD not in str(refused.value)
 
 
 def test_an_exact_annotation_restores_mixed_values_without_a_warning(app):
@@ -396,21 +402,28 @@ def test_an_exact_annotation_restores_mixed_values_without_a_warning(app):
 
 @pytest.mark.parametrize(("hint", "field"), [(Login, "user"), (Card, "number")])
 def test_a_missing_field_is_named(app, hint, field):
-    with pytest.raises(BadArguments, match=f"The field '{field}' is missing"):
+    with pytest.raises(BadArguments, match=f"field [`']{field}[`']"):
         declare(app, Secret[hint]).enqueue(Secret({"password": WORD}))
 
 
-def test_a_placeholder_and_a_field_of_a_model_cannot_be_secrets(app):
+def test_a_secret_cannot_be_a_placeholder_or_stand_where_no_annotation_names_it(app):
     task = declare(app, Card)
 
     with pytest.raises(BadArguments, match="cannot encrypt the output of a prepared call"):
         Secret([task.prepare(Card(number=1)).output])
-    with pytest.raises(BadArguments, match=r"Card\.note.*pass Secret\(model\)"):
+    with pytest.raises(BadArguments, match=r"needs an annotation.* login\.note"):
         task.enqueue(Card(number=1, note=Secret(WORD)))
-    with pytest.raises(BadArguments, match=r"WithField\.password.*pass Secret\(model\)"):
-        declare(app, WithField, "other").enqueue(WithField(password=Secret(WORD)))
-    with pytest.raises(BadArguments, match="no JSON form that restores its field password"):
+    with pytest.raises(BadArguments, match=r"SecretStr at value\.password cannot be sent"):
         Secret(Hidden(password=WORD))
+
+
+def test_a_field_of_a_model_may_be_a_secret(app):
+    task = declare(app, WithField)
+
+    task.enqueue(WithField(password=Secret(WORD)))
+    app.drain()
+
+    assert task.received[0].password.value == WORD
 
 
 def test_a_schedule_with_a_secret_can_be_put_but_not_declared(app):
@@ -432,7 +445,7 @@ def test_a_text_parameter_refuses_the_secret_output_of_a_flow(app):
     dead = app.drain()[-1]
 
     assert dead.reason == "bad-arguments"
-    assert "A Secret needs an annotation" in dead.error
+    assert "it has a dibs.secret.Secret" in dead.error
 
 
 @pytest.mark.parametrize(
@@ -446,7 +459,7 @@ def test_a_plain_result_for_a_secret_is_not_stored(app, hint, value):
     job = task.enqueue()
     app.drain()
 
-    with pytest.raises(ResultNotKept, match="got a plain value"):
+    with pytest.raises(JobFailed, match="got a plain value"):
         job.result(0)
     assert job.info().result is None
 
@@ -573,10 +586,10 @@ def test_a_token_from_python_is_refused_with_advice_that_works(app):
     stored = msgspec.json.encode(token)
     for use in (
         lambda: task.enqueue(token),
-        lambda: signature.encode_value("return", token),
-        lambda: signature.encode_checkpoint("saved", token, may_warn=False),
-        lambda: signature.decode_result(stored),
-        lambda: signature.decode_checkpoint("saved", stored),
+        lambda: signature.result.write_result(token),
+        lambda: signature.place_of("saved").write_item(token),
+        lambda: signature.result.read_item(stored),
+        lambda: signature.place_of("saved").read_item(stored),
     ):
         with pytest.raises(BadArguments, match=r"pass Secret\.from_token\(text\)"):
             use()

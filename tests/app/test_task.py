@@ -335,7 +335,7 @@ def test_a_prepared_call_is_a_message_by_the_book(app: Dibs) -> None:
 
     assert (message.id, message.task, message.queue) == ("mine", "tests.app.test_task.plain", "mail")
     assert (message.content_type, message.attempt, message.priority) == ("application/json", 1, 4)
-    assert json.loads(message.body) == {"args": ["a.png"], "kwargs": {"width": 3}}
+    assert json.loads(message.body) == {"args": ["a.png"], "kwargs": {"width": 3}, "names": ["path"]}
     assert message.enqueued is not None
 
 

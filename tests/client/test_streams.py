@@ -473,8 +473,8 @@ def test_a_secret_stays_encrypted(app, request):
 
 @pytest.mark.parametrize(
     ("kind", "item", "error"),
-    [(int, "one", BadArguments), (float, float("nan"), BadArguments), (str, object(), BadArguments),
-     (Page | Text, Text("a"), BadTask), ("Missing", 1, BadTask)],
+    [(int, "one", BadArguments), (str, None, BadArguments), (str, object(), BadArguments),
+     (Page, Text("a"), BadArguments), ("Missing", 1, BadTask)],
 )  # fmt: skip
 def test_an_item_that_no_reader_could_restore_is_refused_with_the_streams_name(app, kind, item, error):
     with pytest.raises(JobFailed, match=f"{error.__name__}: .* stream 'typed'"):

@@ -52,7 +52,7 @@ def allow(task, most_bytes):
 
 
 def test_the_largest_result_reaches_the_caller_and_the_next_job(mill):
-    call = texts(mill, max_result_bytes=15 * MIB).prepare(15 * MIB)
+    call = texts(mill).prepare(15 * MIB)
 
     assert mill.result(mill.measure.enqueue(call.output)) == 15 * MIB - 2
     assert len(mill.app.job(call.id).result(TIMEOUT)) == 15 * MIB - 2
@@ -65,14 +65,14 @@ def test_a_cleanup_runs_although_the_results_of_its_inputs_do_not_fit(mill):
             ends[0].result()
         return [*(end.status for end in ends), small]
 
-    text = texts(mill, max_result_bytes=8 * MIB)
+    text = texts(mill)
     job = clean_up.enqueue([text.prepare(8 * MIB).ended for _ in range(3)], text.prepare(3).output)
 
     assert mill.result(job) == ["done", "done", "done", "x"]
 
 
 def test_only_the_whole_record_has_a_large_result(mill, monkeypatch):
-    job = texts(mill, max_result_bytes=2 * MIB).enqueue(2 * MIB)
+    job = texts(mill).enqueue(2 * MIB)
     mill.drain("done", job)
     ledger = mill.app.broker.ledger
 
@@ -84,26 +84,31 @@ def test_only_the_whole_record_has_a_large_result(mill, monkeypatch):
     assert (job.status(), mill.app.jobs().jobs[0].result) == ("done", None)
 
 
-def test_a_result_that_no_job_takes_is_only_not_kept(mill):
-    text = texts(mill, max_result_bytes=100)
-    alone, awaited, ended = text.enqueue(101), text.prepare(101), text.prepare(101)
+def test_a_result_that_is_too_large_makes_a_dead_letter_without_a_retry(mill):
+    job = texts(mill, max_result_bytes=100).enqueue(101)
+
+    mill.drain("dead", job)
+
+    with pytest.raises(JobFailed, match=r"101 bytes of JSON; the limit is 100\. Raise the task's max_result_bytes"):
+        job.result(TIMEOUT)
+    assert mill.ran("text") == [101]
+
+
+def test_a_result_that_is_not_kept_and_that_no_job_takes_may_have_any_size(mill):
+    text = texts(mill, max_result_bytes=100, keep=0)
+    awaited, ended = text.prepare(101), text.prepare(101)
 
     assert mill.result(mill.finish.using(after=[awaited, ended]).enqueue([ended.ended])) == ["done"]
-    mill.drain("done", alone, awaited)
-    with pytest.raises(
-        ResultNotKept, match=r"101 bytes of JSON; the limit is 100\. Raise the task's max_result_bytes"
-    ):
-        alone.result(TIMEOUT)
 
 
 def test_the_producer_of_a_needed_result_is_the_dead_letter_and_its_replay_continues_the_flow(mill):
-    text = texts(mill)
+    text = texts(mill, max_result_bytes=MIB)
     call = text.prepare(MIB + 1)
     job = mill.measure.enqueue({"text": call.output})
 
     mill.drain("dead", call, job)
     until(lambda: mill.app.drain() is not None and mill.deaths == [call.id])
-    with pytest.raises(JobFailed, match=r"not kept.*max_result_bytes"):
+    with pytest.raises(JobFailed, match=r"cannot be stored.*max_result_bytes"):
         job.result(TIMEOUT)
     assert [(each.id, each.reason) for each in mill.letters()] == [(call.id, "failed")]
     allow(text, 2 * MIB)
@@ -113,7 +118,7 @@ def test_the_producer_of_a_needed_result_is_the_dead_letter_and_its_replay_conti
 
 
 def test_a_needed_result_without_json_is_a_dead_letter_too(mill):
-    results = [[1.0], [float("nan")]]
+    results = [[1.0], [object()]]
     call = mill.app.task(name="vector")(lambda: results.pop()).prepare()  # noqa: PLW0108
     job = mill.measure.enqueue(call.output)
 
@@ -128,12 +133,10 @@ def test_a_fan_out_keeps_as_much_as_its_own_task_allows(mill):
     text = texts(mill)
     kept = mill.returning([text.prepare(MIB).output, text.prepare(MIB).output], max_result_bytes=3 * MIB).enqueue()
     unkept = mill.returning([text.prepare(100).output], name="small", max_result_bytes=100).enqueue()
-    lacking = mill.returning([text.prepare(MIB + 1).output], name="lacking").enqueue()
 
     assert [len(each) for each in mill.result(kept)] == [MIB - 2] * 2
-    for job in (unkept, lacking):
-        with pytest.raises(ResultNotKept, match="max_result_bytes"):
-            mill.result(job)
+    mill.drain("dead", unkept)
+    assert "max_result_bytes" in mill.has("dead", unkept).error
 
 
 def test_the_child_of_a_needed_fan_out_is_the_dead_letter(mill):
@@ -179,7 +182,7 @@ def test_a_step_may_return_as_much_as_its_task(mill):
         mill.runs.append(("write", None))
         return "x" * 2 * MIB
 
-    @mill.app.task(name="writing", backoff=Backoff(first=0))
+    @mill.app.task(name="writing", max_result_bytes=MIB, backoff=Backoff(first=0))
     def writing() -> int:
         return len(write()) // (current_job().attempt - 1)  # the first attempt fails after the step
 
@@ -199,7 +202,8 @@ def test_an_invalid_limit_is_refused(most):
 
 
 def test_a_needed_result_that_finds_no_room_on_the_disk_is_a_dead_letter(caplog):
-    held = [Delivery(message=message("a", headers=headers), receipt=1) for headers in ({}, {NEEDED: True})]
+    kinds = [{"keep": 0}, {"keep": 0, "headers": {NEEDED: True}}, {}]
+    held = [Delivery(message=message("a", **fields), receipt=1) for fields in kinds]
 
-    assert [type(without_result(each, Done(b"1"))) for each in held] == [Done, Dead]
+    assert [type(without_result(each, Done(b"1"))) for each in held] == [Done, Dead, Dead]
     assert f"job set aside reason=failed job={held[1].message.id}" in caplog.text

@@ -342,14 +342,13 @@ class Cursor:
 @pytest.mark.parametrize(
     ("values", "is_private", "named"),
     [
-        ('{"places": [{"page": 6, "count": 6}]}', False, "places[0].page"),
-        ('{"places": [{"page": 6, "count": 6}]}', True, "places[0][…]"),
+        ('{"places": [{"page": 6, "count": 6}]}', False, None),
         ('{"places": [], "total": 6}', False, "total"),
         ('{"places": [{"count": 6}]}', False, None),
     ],
-    ids=["field", "private", "checkpoint", "added field"],
+    ids=["field that 0.7.0 saved", "checkpoint", "added field"],
 )
-def test_a_run_warns_if_the_code_has_dropped_a_part_of_what_was_saved(app, caplog, values, is_private, named):
+def test_a_run_warns_if_the_code_has_dropped_a_checkpoint(app, caplog, values, is_private, named):
     def walk(*, places: Checkpoint[list[Cursor]] = Checkpoint([])) -> None: ...
 
     message = job_of(app, walk, f'{{"values": {values}}}', private=is_private)

@@ -19,7 +19,6 @@ from dibs import (
     Header,
     JobFailed,
     Limit,
-    ResultNotKept,
     Unique,
     current_job,
 )
@@ -126,7 +125,6 @@ def test_on_enqueue_sees_the_job_and_the_context_of_its_hooks(app, echo, is_asyn
         (lambda echo: echo.using(id=current_job().id).prepare().output, "BadOption"),
         (lambda echo: [echo.prepare().output for _ in range(5)], "MessageTooLarge"),
         (lambda echo: [echo.prepare().output, object()], "BadArguments"),
-        (lambda echo: [echo.prepare(), echo.prepare().output], "BadArguments"),
         (lambda echo: [echo.prepare().output, echo.prepare()], "BadArguments"),
         (lambda echo: [object(), echo.prepare().output], "BadArguments"),
     ],
@@ -164,13 +162,12 @@ def test_a_consumer_cannot_fan_out(app, echo):
     assert "Enqueue the call instead" in outcome.error
 
 
-def test_a_filled_in_result_over_the_limit_is_not_kept(app):
-    large = app.task(name="large")(lambda: "x" * 600_000)
-    job = app.task(name="split")(lambda: [large.prepare().output] * 2).enqueue()
-
+def test_a_filled_in_result_over_the_limit_makes_a_dead_letter(app):
+    large = app.task(name="large")(lambda: "x" * 600)
+    job = app.task(name="split", max_result_bytes=1000)(lambda: [large.prepare().output] * 2).enqueue()
     app.drain()
 
-    with pytest.raises(ResultNotKept, match="the limit is 1048576"):
+    with pytest.raises(JobFailed, match="the limit is 1,000"):
         job.result(0)
 
 
@@ -192,26 +189,26 @@ def test_a_cancel_request_discards_the_children(echo):
     assert final(FannedOut(message, (message,))) == Cancelled()
 
 
-def test_a_fan_out_is_done_although_a_child_has_no_result(app):
-    send = app.task(name="send")(lambda: [object()])
-    job = app.task(name="split")(lambda: [send.prepare().output]).enqueue()
+@pytest.mark.parametrize(("keep", "status"), [(60, "dead"), (0, "done")])
+def test_a_child_that_is_not_kept_needs_a_result_only_if_its_parent_does(app, keep, status):
+    send = app.task(name="send", keep=0)(lambda: [object()])
+    app.task(name="split", keep=keep)(lambda: [send.prepare().output]).enqueue()
 
-    app.drain()
+    outcomes = app.drain()
 
-    with pytest.raises(ResultNotKept, match="no JSON form"):
-        job.result(0)
-    assert job.status() == "done"
+    assert type(outcomes[1]).__name__.lower() == status
+    assert len(list(app.control.dead())) == (status == "dead")
 
 
 @pytest.mark.parametrize("is_private", [False, True])
-def test_a_result_that_cannot_be_filled_in_is_only_not_kept(app, echo, monkeypatch, is_private):
+def test_a_result_that_cannot_be_filled_in_ends_its_job_only_if_it_is_not_kept(app, echo, monkeypatch, is_private):
     child = echo.prepare()
     app.task(name="split", private=is_private)(lambda: [child.output] * 2).enqueue()
     pending = app.drain()[0].message
     monkeypatch.setattr(flows, "FILLED_BYTES", 10)
 
-    assert "over 10 bytes" in flows.finish(pending, [flows.InputEnd(child.id, "done", b"123456")]).note
-    assert ("why" in flows.finish(pending, [flows.InputEnd(child.id, "done", None, "why")]).note) != is_private
+    for end in (flows.InputEnd(child.id, "done", b"123456"), flows.InputEnd(child.id, "done", None, "why")):
+        assert flows.finish(pending, [end]) == (Done() if is_private else None)
 
 
 def test_a_fan_out_that_an_older_version_released_ends_without_a_call(app, echo):
@@ -220,7 +217,7 @@ def test_a_fan_out_that_an_older_version_released_ends_without_a_call(app, echo)
 
     released = flows.release(app.drain()[0].message, [flows.InputEnd(child.id, "done", b"7")], 0)
 
-    assert make_runner(app).begin(released) == Done(b"[7]")
+    assert app.read_result("split", make_runner(app).begin(released).result) == [7]
 
 
 @pytest.mark.parametrize("wrap", [lambda call: call, lambda call: [call] * 3, lambda call: {"a": (Box([call]),)}])
@@ -230,8 +227,8 @@ def test_calls_without_output_are_reported_and_never_stored(app, caplog, wrap):
 
     (outcome,) = app.drain()
 
-    assert (outcome.result, caplog.text.count("type=Prepared")) == (None, 1)
-    with pytest.raises(ResultNotKept, match=r"prepare\(...\).output"):
+    assert "hunter2" not in outcome.error + caplog.text
+    with pytest.raises(JobFailed, match=r"prepare\(...\).output"):
         job.result(0)
 
 

@@ -74,10 +74,9 @@ def test_the_key_of_a_call_stays(private, unique):
 
 
 @pytest.mark.parametrize("private", [False, True])
-def test_a_key_from_a_set_stays_when_the_set_arrives_as_a_list(private):
+def test_a_key_from_a_set_stays_in_the_worker(private):
     task, runner = version(unique="shop", limit=API.by("shop"), fair="shop", private=private)
-    with pytest.warns(UserWarning, match="will arrive as list"):
-        job = task.prepare({8, 1, 100}).message
+    job = task.prepare({8, 1, 100}).message
 
     assert runner.revise_waiting([job]) == []
     assert isinstance(runner.begin(job), Call)

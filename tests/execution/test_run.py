@@ -28,7 +28,7 @@ from dibs.app import make_runner
 from dibs.execution.run import Call, Unwatched
 from dibs.model.message import now_ms
 from dibs.model.tracebacks import raised_in
-from dibs.outcome import ERROR_BYTES, RESULT_BYTES
+from dibs.outcome import ERROR_BYTES, MOST_RESULT_BYTES
 
 
 class Stage:
@@ -85,7 +85,7 @@ def ended(outcome: Outcome) -> tuple[bytes | None, str | None]:
 
 
 def test_what_a_task_returns_is_its_result_as_json(stage: Stage) -> None:
-    assert ended(stage.run_task(lambda: {"a": (1, None)})) == (b'{"a":[1,null]}', None)
+    assert ended(stage.run_task(lambda: {"a": [1, None]})) == (b'{"a":[1,null]}', None)
 
 
 def test_what_a_coroutine_returns_is_its_result(stage: Stage) -> None:
@@ -96,35 +96,19 @@ def test_what_a_coroutine_returns_is_its_result(stage: Stage) -> None:
     assert ended(stage.run_task(work)) == (b"7", None)
 
 
-@pytest.mark.parametrize("result", [object(), float("nan"), {(1, 2): 3}, print])
-def test_a_result_without_a_json_form_is_no_reason_to_do_the_work_again(stage: Stage, result: Any) -> None:
-    kept, note = ended(stage.run_task(lambda: result))
+@pytest.mark.parametrize("result", [object(), print, "x" * MOST_RESULT_BYTES], ids=["object", "function", "large"])
+def test_a_result_that_cannot_be_stored_is_no_reason_to_do_the_work_again(stage: Stage, result: Any) -> None:
+    outcome = stage.run_task(lambda: result)
 
-    assert kept is None
-    assert "JSON" in (note or "")
-
-
-def test_a_result_that_is_too_large_is_not_kept_and_its_note_says_how_it_begins(stage: Stage) -> None:
-    largest = "x" * (RESULT_BYTES - 2)
-
-    assert ended(stage.run_task(lambda: largest)) == (f'"{largest}"'.encode(), None)
-    kept, note = ended(stage.run_message(lambda: f"\x1b{largest}", id="2"))
-
-    assert kept is None
-    assert note == (
-        f"The result is not kept: {RESULT_BYTES + 6} bytes of JSON; the limit is {RESULT_BYTES}. "
-        f"Raise the task's max_result_bytes, up to 15 MiB. It begins: \"\\u001b{'x' * 193}"
-    )
+    assert (outcome.reason, outcome.error.startswith("The result cannot be stored:")) == ("failed", True)
 
 
-@pytest.mark.parametrize("result", ["x" * RESULT_BYTES, {"secret": object()}])
-def test_nothing_of_a_private_result_is_told(stage: Stage, result: Any) -> None:
-    kept, note = ended(stage.run_message(lambda: result, is_private=True))
+def test_a_private_result_is_not_looked_at(stage: Stage) -> None:
+    class Model:
+        def model_dump(self, **_options):
+            pytest.fail("this would be slow")
 
-    assert kept is None
-    assert note
-    assert "xx" not in note
-    assert "object" not in note
+    assert ended(stage.run_message(lambda: {"secret": Model()}, is_private=True)) == (None, None)
 
 
 @BOTH

@@ -563,7 +563,7 @@ def test_9_a_step_that_snoozes_is_asked_again(app, sandbox):
 
 
 @pytest.mark.parametrize(
-    ("result", "words"), [(object(), "is not retried"), (7, "Expected `str`"), ("x" * 2**20, "max_result_bytes")]
+    ("result", "words"), [(object(), "is not retried"), (7, "Expected `str`"), ("x" * 2000, "max_result_bytes")]
 )
 def test_a_result_that_cannot_be_saved_makes_a_dead_letter_at_once_even_if_it_is_caught(app, result, words):
     @step
@@ -571,7 +571,7 @@ def test_a_result_that_cannot_be_saved_makes_a_dead_letter_at_once_even_if_it_is
         CALLS.append("ask")
         return result
 
-    job = run(app, lambda: [caught(ask), caught(paid, "fallback")], retries=5)
+    job = run(app, lambda: [caught(ask), caught(paid, "fallback")], retries=5, max_result_bytes=1000)
 
     assert (job.status(), CALLS) == ("dead", ["ask"])
     assert words in job.info().error

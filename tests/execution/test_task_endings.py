@@ -22,7 +22,7 @@ def run(function, **options):
     app = Dibs("memory://")
     job = app.task(name="work", retries=0, **options)(function).enqueue()
     (outcome,) = app.drain()
-    return outcome, app.broker.ledger.job(job.id).log
+    return outcome, getattr(app.broker.ledger.job(job.id), "log", None)
 
 
 def plain():
@@ -122,40 +122,31 @@ class Report:
         lambda: [*range(500), object(), {"rows": frozenset([map(str, "a")])}],
     ],
 )
-def test_unevaluated_work_is_done_with_a_warning(make, caplog):
+@pytest.mark.parametrize("options", [{}, {"keep": 0}, {"private": True}], ids=str)
+def test_a_job_that_returns_unevaluated_work_is_a_dead_letter(make, options):
     def work():
         return make()
 
-    outcome, (line,) = run(work)
+    outcome, _ = run(work, **options)
 
-    assert isinstance(outcome, Done)
-    assert "WARNING task returned work that was never evaluated" in line
-    assert "never evaluated" in caplog.text
-    assert "was not finished" in outcome.note
-    assert run(work, private=True)[1] == []
+    assert isinstance(outcome, Dead)
+    assert "returned work that has not run" in outcome.error
 
 
 @pytest.mark.parametrize(
     ("result", "said"),
     [
         ({"secret": [object()]}, "or pass its data as a dict. It is at result['secret'][0]."),
-        ({"secret": float("nan")}, "NaN or infinity"),
-        (["secret" * 200_000], "bytes of JSON; the limit is"),
+        (["secret" * 3_000_000], "bytes of JSON; the limit is"),
     ],
-    ids=["object", "nan", "large"],
+    ids=["object", "large"],
 )
-def test_a_result_that_cannot_be_kept_is_logged(result, said, caplog):
-    run(lambda: result, private=True)
-    private = caplog.text
-    outcome, (line,) = run(lambda: result)
+def test_a_result_that_cannot_be_stored_makes_a_dead_letter_unless_it_is_not_kept(result, said):
+    outcome, _ = run(lambda: result)
+    unkept = [run(lambda: result, **options)[0] for options in ({"private": True}, {"keep": 0})]
 
-    assert outcome.result is None
-    assert "WARNING result is not kept" in line
-    assert said in line
-    assert said in caplog.text
-    assert "secretsecret" not in caplog.text
-    assert "result is not kept" in private
-    assert "secret" not in private
+    assert (outcome.reason, said in outcome.error, "secretsecret" in outcome.error) == ("failed", True, False)
+    assert [(type(each), each.result) for each in unkept] == [(Done, None)] * 2
 
 
 @pytest.mark.parametrize(("code", "kind"), [(0, Done), (None, Done), (1, Dead), ("", Dead), ("0", Dead)])

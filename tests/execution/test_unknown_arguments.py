@@ -37,7 +37,7 @@ def runner():
         yield made
 
 
-def call(body=b'{"args":["a"],"kwargs":{"language":"de"}}', **fields):
+def call(body=b'{"args":["a"],"kwargs":{"language":"de"},"names":["address"]}', **fields):
     return Message(**{"id": "1", "queue": "default", "task": "welcome", "enqueued": STARTED + 1} | fields, body=body)
 
 
@@ -45,9 +45,14 @@ def call(body=b'{"args":["a"],"kwargs":{"language":"de"}}', **fields):
     "job",
     [
         call(),
-        call(b'{"args":["a","de"],"kwargs":{}}'),
-        call(b'{"args":[],"kwargs":{"address":7,"language":"a\\": b"}}'),
-        call(b'{"args":["a","de"],"kwargs":{}}', task="decorated", headers={"dibs-keywords": ["language"]}),
+        call(b'{"args":["a","de"],"kwargs":{},"names":["address","language"]}'),
+        call(b'{"args":["a"],"kwargs":{},"names":["recipient"]}'),
+        call(b'{"args":[],"kwargs":{"address":"a","language":"de"},"names":[]}'),
+        call(
+            b'{"args":["a","de"],"kwargs":{},"names":["address","language"]}',
+            task="decorated",
+            headers={"dibs-keywords": ["language"]},
+        ),
         call(id=new_id(STARTED + 1), enqueued=STARTED - 500),  # RabbitMQ keeps only the second
     ],
 )
@@ -64,7 +69,7 @@ def test_the_job_is_requeued_without_an_attempt(runner, job):
         call(enqueued=STARTED - 1),
         call(enqueued=None),
         call(unknown_since=now_ms() - LIMIT * 1000),
-        call(properties={"type": "welcome"}),
+        call(b'{"args":["a"],"kwargs":{"language":"de"}}', properties={"type": "welcome"}),
         call(b'{"args":[],"kwargs":{"address": "a", "language": "de"}}'),
     ],
     ids=["older", "undated", "waited", "amqp", "sql"],

@@ -7,7 +7,7 @@ from decimal import Decimal
 import numpy as np
 import pytest
 
-from dibs import Backoff, BadOption, Dibs, Every, Limit, Retry
+from dibs import Backoff, BadArguments, BadOption, Dibs, Every, Limit, Retry
 from dibs.client.state import state_of
 from dibs.current import CurrentJob
 from dibs.execution.run import Unwatched
@@ -130,8 +130,8 @@ def test_a_batch_has_a_largest_size(monkeypatch):
         app.enqueue_many(itertools.repeat(call))
 
 
-def test_a_private_task_hides_its_keys_in_a_warning():
+def test_a_private_task_hides_its_keys_in_an_error():
     work = Dibs("memory://").task(name="work", private=True)(lambda value: None)
 
-    with pytest.warns(UserWarning, match=r"at value\[…\], "):
-        work.enqueue({"secret": ()})
+    with pytest.raises(BadArguments, match=r"at value\[…\]\.$"):
+        work.enqueue({"secret": object()})

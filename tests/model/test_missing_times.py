@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from dibs import BadArguments, BadOption, Dibs, Every, ResultNotKept
+from dibs import BadArguments, BadOption, Dibs, Every, JobFailed
 
 
 class NaTType(dt.datetime):
@@ -43,12 +43,12 @@ def test_nat_is_refused_in_arguments_keys_and_tags(app):
             work.using(**options).enqueue()
 
 
-def test_nat_as_a_result_is_not_kept(app):
+def test_nat_as_a_result_makes_a_dead_letter(app):
     job = app.task(name="work")(lambda: NAT).enqueue()
 
     app.drain()
 
-    with pytest.raises(ResultNotKept, match="NaT"):
+    with pytest.raises(JobFailed, match="NaT"):
         job.result(0)
 
 

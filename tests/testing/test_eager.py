@@ -47,7 +47,7 @@ def test_only_hooks_carry_context_to_the_job(app):
         user.set("ada")
         return whose.enqueue().result(0)
 
-    assert copy_context().run(view) == [7, None]
+    assert copy_context().run(view) == (7, None)
 
 
 def test_a_wait_for_a_failed_job_shows_its_error(sandbox, app):

@@ -34,8 +34,9 @@ from dibs.ledger.job_info import Note, note_entries, note_step
 from dibs.model.checkpoints import read_saved
 from dibs.model.deaths import with_follow_ups
 from dibs.model.message import Delivery, Message, now_ms
+from dibs.model.stored_values import json_of
 from dibs.operations.schedule_catalog import describe_late
-from dibs.outcome import Cancelled, Dead, FannedOut, Outcome, Released, RetryIn, Run
+from dibs.outcome import Cancelled, Dead, Done, FannedOut, Outcome, Released, RetryIn, Run
 from dibs.schedules.registrations import Registration
 from dibs.system.blocking import has_green_threads
 from dibs.system.forks import PID
@@ -292,9 +293,11 @@ class _OwnLoop:
 
 
 def _comparable(outcome: Outcome) -> Outcome:
-    """Remove the times and the new ids, so that tests can compare outcomes."""
+    """Remove the times, the new ids and the fixes of a result, so that tests can compare outcomes."""
     if isinstance(outcome, Dead):
         return msgspec.structs.replace(outcome, run=None, follow_ups=())
+    if isinstance(outcome, Done) and outcome.result is not None:
+        return Done(json_of(outcome.result), outcome.note)
     return outcome if isinstance(outcome, Released) else msgspec.structs.replace(outcome, run=None)
 
 

@@ -1,4 +1,4 @@
-"""Decides how a job ends whose function has returned. It is done only if its work has run and its result is stored."""
+"""Ends a job whose function has returned. It is done only if its work has run and its result is stored."""
 
 import inspect
 from typing import Any
@@ -26,17 +26,17 @@ def end_with(
 ) -> Done | Dead | None:
     """Return the outcome, or None if the result has placeholders. `place` is None for a consumer."""
     headers = message.headers
-    is_needed = is_result_needed(message) and (has_ledger or NEEDED in headers)
+    is_needed = is_result_needed(message) and (has_ledger or bool(headers.get(NEEDED)))
     # A flow takes the result of a unique job into which one of its calls was merged.
     is_input = FLOW in headers or (KEYS in headers and (keys := read_keys(headers)) is not None and bool(keys.unique))
     outcome: Done | Dead = Done(None, None, run)
-    if is_needed or (is_input and not message.is_private):
+    if is_needed or (is_input and not message.is_private) or result is None or type(result) is int:
         try:
             stored = join(*(place or _OF_CONSUMER).write_result(result, is_input=is_input))
         except HasPlaceholder:
             return None
         except BadArguments as error:
-            outcome = bury_result(str(error), run)
+            outcome = bury_result(str(error).partition(": ")[2], run)
         else:
             if isinstance(outcome := done_with(stored, policy.max_result_bytes, run), Done):
                 return outcome

@@ -26,7 +26,7 @@ from dibs.model.journal import RESULT, Output, Stepped
 from dibs.model.journal_writer import FinishedStep
 from dibs.model.message import now_ms
 from dibs.model.steps import CallId, Identity
-from dibs.outcome import JobCancelled, JobInterrupted, JobTimeout, advise_on_size
+from dibs.outcome import JobCancelled, JobInterrupted, JobTimeout, describe_excess
 from dibs.process.threads import in_thread
 from dibs.text import notices
 
@@ -283,9 +283,9 @@ class RunSteps:
                 return outputs
         for other in sorted(self._saved_names - StepSignature.declared):
             self._refuse_code(
-                f"Step {name} was not called, because the job has saved step {other}, which this worker lacks. If you "
-                f"have renamed that step, give it name={other!r}. If its module is imported later, import it with the "
-                f"task. If you have removed it, replay with --forget-step {other}"
+                f"Step {name} was not called, because the job has saved step {other}, which this worker lacks. If "
+                f"you have renamed that step, give it name={other!r}. If its module is imported later, import it "
+                f"with the task. If you have removed it, replay with --forget-step {other}"
             )
         return None
 
@@ -337,13 +337,8 @@ class RunSteps:
             restored = call.result.read_item(data)
         except DibsError as error:
             self._refuse(BadArguments(f"{error} The job is not retried, which would pay for step {name} again."))
-        if len(data) > self._most_bytes:
-            self._refuse(
-                MessageTooLarge(
-                    f"The result of step {name} has {len(data):,} bytes of JSON, and the limit is "
-                    f"{self._most_bytes:,}. {advise_on_size(len(data))}"
-                )
-            )
+        if excess := describe_excess(data, self._most_bytes):
+            self._refuse(MessageTooLarge(f"The result of step {name} has {excess}"))
         items = {stream: own.copy() for stream, own in output.items.copy().items()}  # a leftover may still write
         finished = FinishedStep(call.id, output.started, ended, data, items, *call.identity[1:])
         try:

@@ -1,4 +1,4 @@
-"""Jobs with an argument, a field or a step that this worker's code lacks. In a rolling deployment, a newer worker can run them.
+"""Jobs with an argument, a field or a step that this worker lacks. In a rolling deployment, a newer one has it.
 
 The runner requeues such a job as it does one of an unknown task. No worker knows the parameters of the others.
 """
@@ -14,7 +14,7 @@ from dibs.outcome import Dead, Outcome, RetryIn
 
 
 def is_from_dibs(message: Message) -> bool:
-    """Only dibs checks a call against the caller's code. An unknown argument from SQL or AMQP is more likely a typo."""
+    """Only dibs checks a call against the caller's code. An unknown argument from SQL or AMQP is usually a typo."""
     call = read_body(message.body)
     return call is not None and (call.names is not UNSET or not (call.args or call.kwargs))
 

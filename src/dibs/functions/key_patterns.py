@@ -29,9 +29,9 @@ def pattern_of(signature: Signature, parameter: str) -> str:
     """Return the pattern of a parameter, or "" if no value is sure to stay unchanged."""
     scratch = copy(signature)  # a signature resolves its annotations once, and their names may not exist yet
     with suppress(Exception):  # the task's own calls report an annotation that cannot be used
-        hint = scratch._hint_of(parameter)
-        if parameter in scratch._keywords and parameter not in scratch._unresolved:
-            return _pattern(shapes.type_info(scratch._decoder(parameter, hint).type))
+        decoder = scratch._make_place(parameter, parameter).carrier.decoder
+        if decoder and parameter in scratch._keywords and parameter not in scratch._unresolved:
+            return _pattern(shapes.type_info(decoder.type))
     return ""
 
 

@@ -12,17 +12,18 @@ import msgspec
 
 from dibs.errors import BadArguments
 from dibs.model.codec import ENCODER, HasPlaceholder
+from dibs.model.serialization.decoders import make_decoder
 from dibs.model.stored_values import join, split
 from dibs.text import notices
 from dibs.values.carrier import Carrier, Stored
 from dibs.values.plain_json import Encode, write_plain
 from dibs.values.refusals import Misfit, Refusal, Unknown, Unsendable
 lazy from dibs.model.serialization.value_paths import find_path
-lazy from dibs.values.decoders import is_decodable
+lazy from dibs.values.decoders import with_pydantic
 
-_PLAIN_SECRET = (
-    "is annotated with Secret, but a job has a plain value for it. It is passed as a Secret, but stays unencrypted in "
-    "the broker. If it is the token of a key that this process lacks, add the key, and send it as "
+_NOT_ENCRYPTED = (
+    "is annotated with Secret, but a job has a plain value for it. It is passed as a Secret, but stays unencrypted "
+    "in the broker. If it is the token of a key that this process lacks, add the key, and send it as "
     '{"dibs-secret": "ID:TOKEN"}.'
 )
 
@@ -56,10 +57,10 @@ class Place:
         self.subject = subject
         self._name = name
         self._is_private = is_private
-        self.carrier = Carrier(hint, more, lambda: self._warn_once(f"{subject} {_PLAIN_SECRET}", notices.log))
+        self.carrier = Carrier(hint, more, lambda: self._warn_once(f"{subject} {_NOT_ENCRYPTED}", notices.log))
         self.is_lenient = is_lenient and not self.carrier.has_secrets
-        #: With `is_lenient`, an annotation that msgspec cannot decode is not used.
-        self.is_ignored = self.is_lenient and not self.carrier.is_loose and not is_decodable(hint)
+        #: With `is_lenient`, an annotation that only pydantic can decode is not used.
+        self.is_ignored = self.is_lenient and not self.carrier.is_loose and with_pydantic(hint) is not hint
         if self.is_ignored:
             self.carrier = Carrier(Any, lambda: [hint, *more()])
         #: Has an item once the place has warned. It is a list, so that `renamed` shares it.
@@ -68,12 +69,20 @@ class Place:
     def renamed(self, subject: str, name: str) -> Place:
         """Return this place for one keyword of `**kwargs`."""
         place = copy.copy(self)
-        place.subject, place._name = subject, name
+        place.subject, place._name = subject, name  # noqa: SLF001 -- of this class
         return place
 
     def find_problem(self) -> str | None:
         """Return why the annotation, or a part of it, has no values that can be sent."""
-        return None if self.carrier.is_loose else self.carrier.shape.find_problem()
+        return None if self.carrier.is_loose else self.find_unresolved() or self.carrier.shape.find_problem()
+
+    def find_unresolved(self) -> str | None:
+        """Return the error for a name that a class of the annotation uses, and that does not exist."""
+        try:
+            _ = self.carrier.decoder or make_decoder(self.hint)
+        except Exception as error:  # noqa: BLE001 -- see `make_decoder`
+            return str(error) if isinstance(error, NameError) else None
+        return None
 
     def write(self, value: Any, encode: Encode | None = None) -> Stored:
         """Return a value as it is stored. `encode` writes placeholders; without it, they raise `HasPlaceholder`."""
@@ -83,10 +92,11 @@ class Place:
             return self.carrier.write_untyped(value, encode, is_checked=True, may_be_unread=False)
         except Refusal as refusal:
             error = self._explain(refusal, value)
-            if not self.is_lenient or isinstance(refusal, Unsendable):
-                raise error from refusal.__cause__
+            error.__cause__, may_pass = refusal.__cause__, self.is_lenient and not isinstance(refusal, Unsendable)
+        if not may_pass:
+            raise error
         stored = self._write_as_it_is(value, encode or ENCODER.encode)
-        self._warn_once(f"{error} {self._describe_leniency()}", notices.warn)
+        self._warn_of_misfit(str(error), notices.warn)
         return stored
 
     def write_result(self, value: Any, encode: Encode | None = None, *, is_input: bool = False) -> Stored:
@@ -130,15 +140,14 @@ class Place:
                     raise
                 value = self.carrier.read_as_it_is(data, fixes)
                 if self._name != "result":
-                    cause = "" if self._is_private else f" {refusal}."
-                    self._warn_once(f"{self.subject} does not fit.{cause} {self._describe_leniency()}", notices.log)
+                    self._warn_of_misfit(f"{self.subject}: {refusal}.", notices.log)
                 return value
         except Refusal as refusal:
             kind = CodeLacks if isinstance(refusal, Unknown) else BadArguments
             raise kind(f"{self.subject}: {refusal}.") from refusal.__cause__
 
     def write_item(self, value: Any) -> bytes:
-        """Return a value that a running job saves, as one string. A retry would not help, so a refusal ends the job."""
+        """Return a value that a running job saves, as one string. A refusal causes no retry."""
         try:
             return join(*self.write(value))
         except HasPlaceholder:
@@ -154,18 +163,16 @@ class Place:
 
     def _explain(self, refusal: Refusal, value: Any) -> BadArguments:
         path = (
-            find_path(self._name, value, refusal.part, hides_keys=self._is_private)
-            if refusal.part is not None
-            else ""
+            find_path(self._name, value, refusal.part, hides_keys=self._is_private) if refusal.part is not ... else ""
         )
         verb = "" if isinstance(refusal, Misfit) else " can't be sent"
         return BadArguments(f"{self.subject}{verb}: {refusal}.{f' It is at {path}.' * bool(path)}")
 
-    def _describe_leniency(self) -> str:
-        return (
-            f'With annotations="warn", it arrives as it is, or else as plain JSON. Correct the value or its '
-            f"annotation, {inspect.formatannotation(self.hint)}."
-        )
+    def _warn_of_misfit(self, error: str, warn: Callable[[str], object]) -> None:
+        """The error of a type's own validation may show the value."""
+        cause = f"{self.subject} does not fit." if self._is_private else error
+        advice = f"Correct the value or its annotation, {inspect.formatannotation(self.hint)}."
+        self._warn_once(f'{cause} With annotations="warn", it arrives as it is, or else as JSON. {advice}', warn)
 
     def _warn_once(self, text: str, warn: Callable[[str], object]) -> None:
         if not self._warned:

@@ -51,6 +51,7 @@ _Kind = inspect.Parameter
 Selector = Callable[[Sequence[Any], Mapping[str, Any]], dict[str, Any]]
 #: The most shapes of calls that a task remembers. The keywords of `**kwargs` can be data.
 _MOST_SHAPES = 64
+_IMPORT = "Import the name at run time, not under TYPE_CHECKING. A `lazy import` avoids a cycle."
 
 
 class _Shape(typing.NamedTuple):
@@ -93,7 +94,7 @@ class Signature:
         self._outer = outer
         self._signature = outer.signature
         self.needs_positions = outer.needs_positions
-        self._shapes: dict[tuple[Any, ...], _Shape] = {}
+        self._shapes: dict[object, _Shape] = {}
         #: The defaults of the parameters that are checkpoints. These parameters are not part of any call.
         self.checkpoints = _find_checkpoints(self._signature, name)
         if self.checkpoints:
@@ -119,7 +120,7 @@ class Signature:
             SecretError: a secret cannot be decrypted for its check.
             HasPlaceholder: the call needs `encode_with`.
         """
-        shape = self._shapes.get((len(args), *kwargs)) or self._shape_of(args, kwargs)
+        shape = self._shapes.get((len(args), *kwargs) if kwargs else len(args)) or self._shape_of(args, kwargs)
         if not shape.is_unchanged:
             args, kwargs = shape.arrange(args, kwargs)
         if not self._is_result_checked:
@@ -260,7 +261,7 @@ class Signature:
 
     def _shape_of(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _Shape:
         """Check a call against the parameters, once for each shape, or raise `BadArguments`."""
-        key = (len(args), *kwargs)
+        key = (len(args), *kwargs) if kwargs else len(args)
         if (shape := self._shapes.get(key)) is not None:
             return shape
         bound = self._bind(args, kwargs)
@@ -309,7 +310,8 @@ class Signature:
         args = [*astuple(found.args)]
         while args and args[-1] is UNSET:
             args.pop()
-        return (args, kwargs) if not found.fixes and (not names or names == self._positional[: len(args)]) else None
+        is_in_order = not names or names == self._positional or names == self._positional[: len(args)]
+        return (args, kwargs) if is_in_order and not found.fixes else None
 
     def new_checkpoints(self) -> dict[str, Any]:
         """Return the checkpoints for a call without a job."""
@@ -321,13 +323,14 @@ class Signature:
 
     def decode_each(self, call: Arguments) -> tuple[list[Any], dict[str, Any]]:
         """Decode each value, without checking that they form a valid call. One without JSON becomes `...`."""
-        stored, count = list(zip([*call.args, *call.kwargs.values()], call.each_fix(), strict=True)), len(call.args)
-        args, kwargs = self.by_name(
-            stored[:count], dict(zip(call.kwargs, stored[count:], strict=True)), call.names or []
-        )
-        places = map(self._places.__getitem__, self._names(len(args)))
+        fixes, count = call.each_fix(), len(call.args)
+        args, kwargs = list(zip(call.args, fixes, strict=False)), {}
+        if call.kwargs:
+            kwargs = dict(zip(call.kwargs, zip(call.kwargs.values(), fixes[count:], strict=True), strict=True))
+        args, kwargs = self.by_name(args, kwargs, call.names or [])
+        places, names = self._places, self._names(len(args))
         return (
-            [place.read(*each) if each[0] else ... for place, each in zip(places, args, strict=True)],
+            [places[name].read(*each) if each[0] else ... for name, each in zip(names, args, strict=True)],
             {key: self._place_of_keyword(key).read(*each) if each[0] else ... for key, each in kwargs.items()},
         )
 
@@ -392,7 +395,11 @@ class Signature:
     @LazyProperty
     def _places(self) -> dict[str, Place]:
         """One per parameter; made at the first call, when names used in annotations exist."""
-        return {name: self._make_place(name, name) for name in (*self._signature.parameters, *self.checkpoints)}
+        places = {name: self._make_place(name, name) for name in (*self._signature.parameters, *self.checkpoints)}
+        for place in places.values():
+            if not place.is_lenient and (error := place.find_unresolved()):
+                raise BadTask(f"{place.subject} has an annotation that can't be resolved: {error}. {_IMPORT}")
+        return places
 
     @LazyProperty
     def result(self) -> Place:
@@ -440,8 +447,7 @@ class Signature:
         for name, error in self._unresolved.items():
             if not self._is_lenient or name in self.checkpoints:
                 raise BadTask(
-                    f"The annotations of task {self._name} can't be resolved: {error} (in {name!r}). Import what "
-                    "they name at run time, not under TYPE_CHECKING. A `lazy import` avoids a cycle."
+                    f"The annotations of task {self._name} can't be resolved: {error} (in {name!r}). {_IMPORT}"
                 ) from error
         return hints
 
@@ -503,11 +509,15 @@ class Signature:
 
 def _join(shape: _Shape, count: int, stored: Sequence[Stored]) -> bytes:
     """Return the body of a call with `count` positional arguments."""
-    values, fixes = [Raw(data) for data, _ in stored], [own or CHECKED for _, own in stored]
-    needed = list(map(Raw, fixes)) if fixes.count(CHECKED) < len(fixes) else UNSET
-    return ENCODER.encode(
-        as_body(values[:count], dict(zip(shape.kept, values[count:], strict=True)), shape.names, needed)
-    )
+    values: list[Raw] = []
+    fixes: list[Raw] = []
+    needed = False
+    for data, own in stored:
+        values.append(Raw(data))
+        fixes.append(Raw(own or CHECKED))
+        needed = needed or len(own) > len(CHECKED)
+    kwargs = dict(zip(shape.kept, values[count:], strict=True)) if shape.kept else {}
+    return ENCODER.encode(as_body(values[:count], kwargs, shape.names, fixes if needed else UNSET))
 
 
 def _check_ended(place: Place, inputs: Inputs) -> None:

@@ -101,7 +101,7 @@ class StepSignature:
 
     @LazyProperty
     def _defaults(self) -> dict[str, bytes]:
-        empty = {inspect.Parameter.VAR_POSITIONAL: (), inspect.Parameter.VAR_KEYWORD: {}}
+        empty: dict[Any, Any] = {inspect.Parameter.VAR_POSITIONAL: (), inspect.Parameter.VAR_KEYWORD: {}}
         given = {name: empty.get(each.kind, each.default) for name, each in self._signature.parameters.items()}
         return _forms_of({name: given[name] for name in self._by if given[name] is not inspect.Parameter.empty})
 
@@ -162,7 +162,7 @@ class _Identity(Normalizer):
 
     def __init__(self) -> None:
         super().__init__()
-        #: For each record, outer ones first: the name of its class, the forms of its fields, and those of the defaults.
+        #: For each record, outer ones first: the name of its class, and the forms of its fields and defaults.
         self.records: list[tuple[str, dict[str, Any], dict[str, bytes]]] = []
 
     def _convert(self, value: Any) -> Any:
@@ -174,7 +174,8 @@ class _Identity(Normalizer):
             return {"float": repr(value)}
         if _is_annotation(value):
             return {"class": value.__qualname__ if isinstance(value, type) else repr(value)}
-        kind, place = type(value), len(self.records)
+        kind: Any = type(value)
+        place = len(self.records)
         form = super()._convert(value)
         if type(form) is dict and type(fields := form.get(kind.__name__)) is dict and layout_of(kind) is not None:
             self.records.insert(place, (kind.__name__, fields, _constant_defaults(kind)))

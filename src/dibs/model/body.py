@@ -82,8 +82,8 @@ class Body(Arguments, frozen=True, forbid_unknown_fields=False, gc=False):
 
 _OF_CALL = Arguments.__struct_fields__
 _ARGUMENTS, _BODY = msgspec.json.Decoder(Arguments), msgspec.json.Decoder(Body)
-#: Takes the fields of `Arguments`, and returns the value whose JSON is that body. A struct encodes any values; only its
-#: decoder needs the types.
+#: Takes the fields of `Arguments`, and returns the value whose JSON is that body. A struct encodes any values; only
+#: its decoder needs the types.
 as_body = cast("Callable[..., Arguments]", Arguments)
 
 

@@ -24,7 +24,7 @@ from dibs.model.sizes import HEADER_BYTES, find_amqp_change
 lazy from dibs.model.serialization.value_paths import walk
 
 #: Values of these types come back from JSON as they were, without an annotation.
-SCALARS = frozenset((str, int, float, bool, type(None)))
+SCALARS: frozenset[type] = frozenset((str, int, float, bool, type(None)))
 #: Headers with so much JSON cannot fit in any encoding. They are refused before their exact size is counted.
 _HOPELESS_HEADER_BYTES = 16 * HEADER_BYTES
 #: A longer range is refused, because it takes no memory until it is converted.
@@ -49,7 +49,9 @@ class HasPlaceholder(BadOption):
 
 
 def encode(value: Any, *, is_basic: bool = False, is_exact: bool = False) -> bytes:
-    """Return a value as JSON. `is_exact` refuses a model that would change; `is_basic` also pydantic's types and lazy texts.
+    """Return a value as JSON. For a key, `is_exact` refuses a model that would change.
+
+    `is_basic` also refuses pydantic's other types, and lazy texts.
 
     Raises:
         BadArguments: it has no JSON form.

@@ -21,7 +21,7 @@ from dibs.model.headers import FLOW, NEEDED, TAGS
 from dibs.model.keys import read_keys, with_keys
 from dibs.model.message import Message
 from dibs.model.stored_values import join, json_of, read_fixes, split
-from dibs.outcome import MOST_RESULT_BYTES, Done
+from dibs.outcome import MOST_RESULT_BYTES, Done, describe_excess
 lazy from dibs.model.body import Awaited, Body, as_written, read_body, read_runnable
 lazy from dibs.model.tracebacks import raised_in
 
@@ -41,8 +41,8 @@ __all__ = [
     "death_detail",
     "finish",
     "fix_placeholder",
-    "is_result_needed",
     "inputs_of",
+    "is_result_needed",
     "known_arguments",
     "membership_of",
     "outputs_in",
@@ -134,6 +134,8 @@ def with_membership(message: Message, flow: str, version: int, *, is_needed: boo
     headers = {**message.headers, FLOW: f"{version}/{flow}", TAGS: tags}
     if is_needed:
         headers[NEEDED] = True
+    elif message.keep <= 0:  # a SQL broker keeps each member for some time, whatever its call has said
+        headers.setdefault(NEEDED, False)
     message = replace(message, headers=headers)
     keys = read_keys(message.headers)
     return message if keys is None else with_keys(message, keys)
@@ -179,7 +181,7 @@ def fix_placeholder(placeholder: str) -> tuple[str, str]:
 
 def is_result_needed(message: Message) -> bool:
     """Tell whether a job is a dead letter if its result cannot be stored."""
-    return NEEDED in message.headers or (message.keep > 0 and not message.is_private)
+    return bool(message.headers.get(NEEDED, message.keep > 0 and not message.is_private))
 
 
 def inputs_of(message: Message) -> list[Input]:
@@ -225,15 +227,15 @@ def release(message: Message, ends: Iterable[InputEnd], now: int) -> Message:
 def finish(message: Message, ends: Iterable[InputEnd]) -> Done | None:
     """Return the outcome of a fan-out whose inputs have ended. For any other job, return None without reading `ends`.
 
-    If a result that is needed is missing or too large, this returns None too. After `release`, a worker then checks it
-    against the task's present limit, also after a replay.
+    If a result that is needed is missing or too large, this returns None too. After `release`, a worker then checks
+    it against the task's present limit, also after a replay.
     """
     body = _read(message.body, b'"result"')
     if body is None or body.inputs is None or not body.result:
         return None
     with suppress(_Unusable):
         result = _fill_all(_result_in(body), body.inputs, ends)
-        if len(result) <= (body.inputs.most_bytes or MOST_RESULT_BYTES):
+        if not describe_excess(result, body.inputs.most_bytes or MOST_RESULT_BYTES):
             return Done(result)
     return None if is_result_needed(message) else Done()
 

@@ -43,7 +43,7 @@ OWN_TAGS = "dibs-own-tags"
 TAGS_OFF = "dibs-tags-off"
 #: The header and the tag of a flow's member. See `dibs.model.flows`.
 FLOW = "dibs-flow"
-#: Marks a member whose output another job takes. It is a dead letter if its result cannot be kept.
+#: True for a member whose output another job takes, and False for another one with `keep=0`.
 NEEDED = "dibs-needed"
 #: The names of the last positional arguments, if the caller gave them as keywords. See `dibs.model.body`.
 KEYWORDS = "dibs-keywords"

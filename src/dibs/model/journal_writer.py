@@ -192,8 +192,9 @@ class JournalWriter:
             for part in _in_parts(deque(items))
         ]
         scope = header.count, header.epoch, header.forgotten.get(step.call[0], 0)
-        facts = step.started, step.ended, len(step.result), len(entries), step.short_key, dict(step.defaults)
-        return [*entries, encode(Stepped(self._run, self._count(), *step.call, *scope, *facts))]
+        facts = step.started, step.ended, len(step.result), len(entries)
+        stepped = Stepped(self._run, self._count(), *step.call, *scope, *facts)
+        return [*entries, encode(replace(stepped, short_key=step.short_key, defaults=dict(step.defaults)))]
 
     def _count(self) -> int:
         self._serial += 1

@@ -62,13 +62,13 @@ class TaskOptions(TypedDict, total=False):
     keep: float | dt.timedelta
     #: Keep arguments, tags, headers, results and errors out of the ledger. A dead letter still has them.
     private: bool
-    #: "warn" passes an argument that does not fit its annotation as plain JSON, and warns. Default: "enforce".
+    #: "warn" passes an argument that does not fit its annotation as it is, and warns. Default: "enforce".
     annotations: Literal["enforce", "warn"]
     #: "bury" makes a job a dead letter if its run loses its process or its grace period. Default: "rerun".
     on_crash: Literal["rerun", "bury"]
     #: "stop" interrupts a run when its `is_lost` is set, and runs the job again after that. Default: "continue".
     on_lost: Literal["continue", "stop"]
-    #: The most bytes of JSON in the result of a job, and of each of its steps. Up to 15 MiB. Default: 1 MiB.
+    #: The most bytes of JSON in the result of a job, and of each of its steps. Default and highest: 15 MiB.
     max_result_bytes: int
 
 

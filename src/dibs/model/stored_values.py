@@ -1,7 +1,7 @@
 """A stored value: its plain JSON and, if that is not enough, its fixes. See `dibs.values`. No I/O.
 
-A body and the header of checkpoints have a key for the fixes. A result or an item is one string of bytes, in which the
-flag `FIXES_FOLLOW` separates them from the JSON. Brokers only copy that string, and show the JSON before the flag.
+A body and the header of checkpoints have a key for the fixes. A result or an item is one string of bytes, in which
+the flag `FIXES_FOLLOW` separates them from the JSON. Brokers only copy that string, and show the JSON before it.
 """
 
 import msgspec

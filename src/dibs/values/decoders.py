@@ -7,7 +7,7 @@ of them is never changed, so importing pydantic changes no other task.
 import inspect
 import sys
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -16,9 +16,8 @@ lazy from msgspec import inspect as shapes
 
 from dibs.model.serialization.annotation_parts import has_fields, is_model, parts_of
 from dibs.model.serialization.decoders import is_custom_known, make_decoder
-from dibs.model.serialization.pydantic_values import adapter_of_list, is_from_pydantic, make_adapter
+from dibs.model.serialization.pydantic_values import is_from_pydantic, make_adapter
 
-Decode = Callable[[Any], Any]
 _NOT_CONTAINERS = (None, typing.Annotated, typing.Literal, typing.Union)
 
 
@@ -27,25 +26,6 @@ def decoder_of(hint: Any) -> msgspec.json.Decoder[Any] | None:
     with suppress(Exception):  # see `make_decoder`
         return make_decoder(with_pydantic(hint))
     return None
-
-
-def speed_up(hint: Any, decode: Decode) -> Decode:
-    """Let a model, or a list of models, read its JSON directly. Errors still come from `decode`."""
-    model: Any = typing.get_args(hint)[0] if typing.get_origin(hint) is list else hint
-    if not (is_model(model) and model.model_validate_json.__module__.startswith("pydantic.")):
-        return decode
-    try:
-        validate = model.model_validate_json if model is hint else adapter_of_list(model).validate_json
-    except Exception:  # noqa: BLE001 -- pydantic runs code of the types
-        return decode
-
-    def decode_models(data: Any) -> Any:
-        try:
-            return validate(bytes(data))
-        except Exception:  # noqa: BLE001 -- a type's own validation runs here, and may raise anything
-            return decode(data)
-
-    return decode_models
 
 
 def is_decodable(hint: Any) -> bool:

@@ -6,8 +6,9 @@ from typing import Any
 class Refusal(Exception):
     """A part of a value would change."""
 
-    def __init__(self, cause: str, part: Any = None) -> None:
+    def __init__(self, cause: str, part: Any = ...) -> None:
         super().__init__(cause)
+        #: `...` if it is not known.
         self.part = part
 
 

@@ -13,11 +13,11 @@ from dibs.brokers.postgres import producer, shared_reads
 from dibs.brokers.postgres.libpq.connection import PostgresConnection
 from dibs.brokers.sql.transitions import Transaction
 from dibs.errors import AccessRefused, JobExists, UnknownJob
-from dibs.outcome import RESULT_BYTES
+from dibs.outcome import LARGE_RESULT_BYTES
 from tests.support.proxy import Proxy
 from tests.support.waiting import TIMEOUT, until
 
-LARGE = "x" * (RESULT_BYTES + 1)
+LARGE = "x" * (LARGE_RESULT_BYTES + 1)
 
 
 def echo(key: str, text: str = "") -> str:
@@ -35,7 +35,7 @@ def app(postgres_world, proxy):
     with closing(Dibs(postgres_world.url_for(port=proxy.port))) as opened:
         opened.task(name="unique", unique="key")(echo)
         opened.task(name="debounced", unique=Unique(by="key", debounce=0.001))(echo)
-        opened.task(name="plain", max_result_bytes=2 * RESULT_BYTES)(echo)
+        opened.task(name="plain")(echo)
         opened.tasks["unique"].using(id="taken").enqueue("first")
         yield opened
 
@@ -170,7 +170,7 @@ def downloads(monkeypatch):
 
     def note(connection, result):
         rows = load(connection, result)
-        if any(isinstance(value, bytes) and len(value) > RESULT_BYTES for row in rows for value in row):
+        if any(isinstance(value, bytes) and len(value) > LARGE_RESULT_BYTES for row in rows for value in row):
             found.append(connection)
         return rows
 

@@ -18,6 +18,7 @@ from dibs.brokers.rabbitmq.queues.producer import RabbitProducer
 from dibs.model.backoff import Backoff
 from dibs.model.message import now_ms
 from dibs.model.selection import EVERY
+from dibs.model.stored_values import json_of
 from dibs.outcome import RetryIn
 from tests.conformance.asking import a_run, status
 from tests.conformance.flowing import Mill
@@ -101,7 +102,7 @@ def test_a_process_that_waits_gets_the_end_of_a_fan_out_through_its_reply_queue(
 
     mill.drain("done", job)
 
-    assert ending.result(TIMEOUT).result == b"11"
+    assert json_of(ending.result(TIMEOUT).result) == b"11"
 
 
 def test_a_flow_above_the_servers_limit_is_refused_and_leaves_no_job(mill):
@@ -114,11 +115,10 @@ def test_a_flow_above_the_servers_limit_is_refused_and_leaves_no_job(mill):
     assert status(mill.app.broker, member.id) is None
 
 
-def test_a_result_above_the_servers_limit_is_an_end_without_a_result(mill):
-    member = mill.app.task(name="large")(noise).prepare()
+def test_a_result_above_the_servers_limit_that_is_not_kept_is_an_end_without_a_result(mill):
+    member = mill.app.task(name="large", keep=0)(noise).prepare()
 
     assert mill.result(mill.finish.enqueue([member.ended])) == ["done"]
-    assert mill.has("done", member).result is None
 
 
 def test_a_needed_result_above_the_servers_limit_makes_its_job_the_dead_letter(mill, caplog):
@@ -128,7 +128,7 @@ def test_a_needed_result_above_the_servers_limit_makes_its_job_the_dead_letter(m
 
     mill.drain("dead", member, job)
     assert "max_message_size" in mill.has("dead", member).error
-    assert f"job set aside reason=failed job={member.id} error=The result is not kept" in caplog.text
+    assert f"job set aside reason=failed job={member.id} error=The result cannot be stored" in caplog.text
     mill.replay(1)
 
     assert mill.result(job) == "x"

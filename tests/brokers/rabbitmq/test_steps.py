@@ -146,7 +146,7 @@ def test_a_suspect_that_has_advanced_is_published_with_its_count_before_it_runs_
     with closing(app.broker.consume(["default"], limit=1)) as consumer:
         (delivery,) = receive(consumer, 1)
         writer = StepWriter(consumer, delivery)
-        writer.save("earlier")
+        writer.save("paid")
         writer.settle(RetryIn(0.0, mark_uncounted(delivery.message.after_crash("Its worker died."))))
 
     requeue, done = app.drain()

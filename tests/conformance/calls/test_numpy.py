@@ -53,7 +53,7 @@ def test_a_schedule_stores_numpy_scalars(app):
 
     app.schedules.put("hourly", Every(hours=np.int64(1)), call)
 
-    assert app.schedules.get("hourly").body == b'{"args":[1],"kwargs":{}}'
+    assert app.schedules.get("hourly").body == b'{"args":[1],"kwargs":{},"names":["number"]}'
 
 
 def test_a_numpy_value_without_a_json_form_is_named(app):
@@ -65,7 +65,6 @@ def test_a_numpy_value_without_a_json_form_is_named(app):
         (np.datetime64("NaT", "s"), r"numpy\.datetime64"),
         (np.datetime64(1, "ns"), r"numpy\.datetime64"),
         (np.timedelta64(1, "Y"), r"numpy\.timedelta64"),
-        (np.float32("nan"), "NaN"),
     ]:
         with pytest.raises(BadArguments, match=said):
             work.enqueue([value])

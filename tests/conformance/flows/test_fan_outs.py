@@ -2,7 +2,7 @@
 
 import pytest
 
-from dibs import Dead, Done, Progress, ResultNotKept
+from dibs import Dead, Done, Progress
 from tests.conformance.asking import a_run, life
 from tests.conformance.flowing import Mill
 from tests.support.waiting import TIMEOUT, receive, until
@@ -43,18 +43,16 @@ def test_the_end_of_a_fan_out_releases_the_job_that_needs_it_whatever_keep_says(
     assert mill.result(job) == 7
 
 
-def test_a_fan_out_is_done_although_the_result_of_a_child_was_not_kept(mill):
+def test_a_fan_out_is_a_dead_letter_if_the_result_of_a_child_was_not_kept(mill):
     child = mill.part(1)
     job = mill.returning([child.output]).enqueue()
     mill.serve("pending", job)
 
     with mill.holding(child, queue="parts") as (consumer, (held,)):
         consumer.settle([(held, Done(None, "The result is too large.", a_run()))])
-        mill.has("done", job)
+    mill.drain("dead", job)
 
-    with pytest.raises(ResultNotKept, match="too large"):
-        job.result(TIMEOUT)
-    assert mill.letters() == []
+    assert "too large" in mill.has("dead", job).error
 
 
 def test_a_private_fan_out_shows_neither_its_arguments_nor_its_result(mill):

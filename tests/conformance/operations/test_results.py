@@ -50,7 +50,7 @@ def test_a_result_comes_back_to_who_handed_over_and_to_who_has_the_id(app: Dibs,
 
     assert job.result(timeout=60) == (1, 2)
     other = open_app(shared_world)
-    assert other.job(job.id).result(timeout=60) == [1, 2]
+    assert other.job(job.id).result(timeout=60) == (1, 2)
     assert other.job(job.id).status() == "done"
     other.close()
 

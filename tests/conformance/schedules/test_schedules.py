@@ -175,7 +175,10 @@ def test_put_keeps_the_pause_the_ticks_and_for_the_same_rule_the_next_time(stage
     app.schedules.pause("note")
     app.schedules.put("note", MINUTELY, app.note.prepare())
 
-    assert (same.next_at.isoformat(), same.body) == ("2030-01-07T00:02:00+00:00", b'{"args":["b"],"kwargs":{}}')
+    assert (same.next_at.isoformat(), same.body) == (
+        "2030-01-07T00:02:00+00:00",
+        b'{"args":["b"],"kwargs":{},"names":["text"]}',
+    )
     assert (changed.next_at.isoformat(), changed.zone) == ("2030-01-07T01:08:00+01:00", "Europe/Berlin")
     assert app.schedules.get("note").is_paused
     assert history(app) == ["00:01 waiting"]

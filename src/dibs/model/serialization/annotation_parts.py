@@ -23,14 +23,20 @@ def has_fields(kind: Any) -> bool:
     return any(hasattr(kind, mark) for mark in marks) or (issubclass(kind, tuple) and hasattr(kind, "_fields"))
 
 
-@functools.lru_cache(1024)
 def field_hints(kind: Any) -> dict[str, Any]:
-    """Return the annotations of a class's fields. They are missing if they cannot be resolved."""
+    """Return the annotations of a class's fields. They are missing while they cannot be resolved."""
     with suppress(Exception):  # an annotation is an expression, and may raise anything
-        if is_model(kind):
-            return {name: field.rebuild_annotation() for name, field in kind.model_fields.items()}
-        return typing.get_type_hints(kind, include_extras=True)
+        return _resolve_fields(kind)
     return {}
+
+
+@functools.lru_cache(1024)
+def _resolve_fields(kind: Any) -> dict[str, Any]:
+    if is_model(kind):
+        if not getattr(kind, "__pydantic_fields_complete__", True):  # a field names a class of a later line
+            kind.model_rebuild(raise_errors=False)
+        return {name: field.rebuild_annotation() for name, field in kind.model_fields.items()}
+    return typing.get_type_hints(kind, include_extras=True)
 
 
 def parts_of(root: Any, enters: Callable[[Any], bool] = lambda kind: not is_model(kind)) -> Iterator[Any]:

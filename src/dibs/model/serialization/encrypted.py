@@ -52,7 +52,7 @@ class Encrypted:
 
     def _with(self, hint: Any, fix: str) -> Self:
         secret = self._of(self._token, hint)
-        secret._fix, secret._own_classes = fix, self._own_classes
+        secret._fix, secret._own_classes = fix, self._own_classes  # noqa: SLF001 -- of this class
         return secret
 
     def _restore(self) -> tuple[Any, str]:

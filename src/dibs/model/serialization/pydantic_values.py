@@ -8,7 +8,7 @@ import sys
 import types
 import typing
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -18,8 +18,9 @@ lazy from pydantic import TypeAdapter
 from dibs.model.serialization.conversions import refuse_value
 from dibs.model.serialization.encrypted import is_secret
 from dibs.model.values import Value
+lazy from dibs.model.serialization.annotation_parts import is_model
 
-#: The keys of a core schema that show a field of type `Json`, invalid JSON for NaN, or a refused computed field.
+#: The keys of a core schema that show a `Json` or `Iterable` field, NaN as invalid JSON, or a computed field.
 _TELLING = ("type", "ser_json_inf_nan", "extra_fields_behavior")
 #: The most errors of a validation that a message names.
 _NAMED_ERRORS = 5
@@ -71,10 +72,10 @@ def write_model(model: Any, *, is_exact: bool) -> Any:
         TypeError: with `is_exact`, or for a row of a table, neither its aliases nor its names restore the model.
         ValueError: a field has no JSON form.
     """
-    kind = type(model)
-    is_exact = is_exact or hasattr(model, "_sa_instance_state")  # a table of SQLModel validates nothing
+    kind: Any = type(model)
     if not is_exact and _has_one_form(kind):
         return msgspec.Raw(kind.__pydantic_serializer__.to_json(model, by_alias=True, warnings=False))
+    is_exact = is_exact or hasattr(model, "_sa_instance_state")  # a table of SQLModel validates nothing
     expected = model.model_dump(warnings=False) if is_exact else _dump(model)
     for data in _forms(model, is_exact=is_exact):
         with suppress(ValueError):  # includes pydantic's ValidationError
@@ -87,6 +88,25 @@ def write_model(model: Any, *, is_exact: bool) -> Any:
             "load it in the task, or convert it to a model that is not a table"
         )
     return _dump(model, by_alias=True)
+
+
+def direct_codec(hint: Any) -> tuple[Callable[[Any], bytes | None], Callable[[bytes], Any]] | None:
+    """Return pydantic's own writer and reader for a model or a list of models. They skip msgspec's hooks.
+
+    The writer returns None for any other value. Both may raise anything.
+    """
+    model: Any = typing.get_args(hint)[0] if typing.get_origin(hint) is list else hint
+    if not (is_model(model) and model.model_validate_json.__module__.startswith("pydantic.")):
+        return None
+    adapter, kinds = TypeAdapter[Any](hint), {model} if _has_one_form(model) else set()
+    adapter.rebuild()  # an SDK defers it
+    to_json = adapter.serializer.to_json
+
+    def write(value: Any) -> bytes | None:
+        is_own = type(value) in kinds if model is hint else type(value) is list and kinds.issuperset(map(type, value))
+        return to_json(value, by_alias=True, warnings=False) if is_own else None
+
+    return write, adapter.validator.validate_json
 
 
 def _forms(model: Any, *, is_exact: bool) -> Iterator[Any]:
@@ -103,7 +123,7 @@ def _dump(model: Any, *, by_alias: bool = False, round_trip: bool = False) -> An
 @functools.lru_cache(1024)
 def _has_one_form(kind: Any) -> bool:
     """Tell whether a model, with all those in it, reads the keys that it writes by alias."""
-    if not kind.model_dump.__module__.startswith("pydantic."):
+    if not kind.model_dump.__module__.startswith("pydantic.") or hasattr(kind, "__table__"):
         return False
     pending, found = [kind.__pydantic_core_schema__], set[str]()
     for node in pending:
@@ -119,7 +139,7 @@ def _has_one_form(kind: Any) -> bool:
             ]
         elif type(node) in (list, tuple):
             pending += node
-    return found.isdisjoint(("json", "constants")) and not {"computed-field", "forbid"} <= found
+    return found.isdisjoint(("json", "generator", "constants")) and not {"computed-field", "forbid"} <= found
 
 
 def _has_fields(value: Any) -> bool:

@@ -14,7 +14,7 @@ _Step = tuple[str, Any]
 _SHOWN_STEPS = 12
 #: The most parts that the search for a path looks at.
 _MOST_PARTS = 100_000
-_WITHOUT_PARTS = frozenset((str, int, bool, type(None)))
+_WITHOUT_PARTS: frozenset[type] = frozenset((str, int, bool, type(None)))
 _MAPPINGS, _SEQUENCES = (dict, frozendict), (list, tuple, set, frozenset, deque, MappingView)
 
 

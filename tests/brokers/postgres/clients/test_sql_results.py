@@ -32,15 +32,17 @@ def fail(value):
 def test_a_done_job_has_its_result_or_the_reason_why_not(app, connection):
     task = app.task(name="echo")(echo)
     value = {"b": [1.5, "\0é"], "a": None}
-    jobs = [task.enqueue(each) for each in (value, None, "x" * 2**20)]
+    jobs = [task.enqueue(each) for each in (value, None, {7: (1, float("nan"))})]
+    jobs.append(app.task(name="hidden", private=True)(echo).enqueue(1))
 
     app.drain()
 
-    kept, none, large = (read_job(connection, job.id) for job in jobs)
+    kept, none, odd, private = (read_job(connection, job.id) for job in jobs)
     assert kept == ("done", value, None, None)
     assert none == ("done", None, None, None)
-    assert large[:2] == ("done", None)
-    assert large[2].startswith("The result is not kept")
+    assert odd == ("done", {"7": [1, None]}, None, None)
+    assert private[:2] == ("done", None)
+    assert "private" in private[2]
 
 
 def test_a_dead_job_has_its_reason_and_unless_it_is_private_its_error(app, connection):

@@ -148,7 +148,7 @@ def test_a_job_above_the_limit_is_refused_before_its_batch_is_published(world):
 
 
 @pytest.mark.parametrize("is_awaited", [False, True])
-def test_a_result_above_the_limit_is_replaced_by_the_reason(world, caplog, is_awaited):
+def test_a_result_above_the_limit_makes_a_dead_letter(world, caplog, is_awaited):
     broker = world.open()
     broker.ledger.workers()  # opens the reply queue
     broker.send(sent := [job("a"), job("a")])
@@ -159,11 +159,11 @@ def test_a_result_above_the_limit_is_replaced_by_the_reason(world, caplog, is_aw
     consumer.settle([(large, Done(b"1" * 600_000)), (fitting, Done(b"2" * 500_000))])
 
     told = [each.result(TIMEOUT) for each in endings] or [
-        life(broker, each.id, lambda info: info.status == "done") for each in sent
+        life(broker, each.id, lambda info: info.status in ("done", "dead")) for each in sent
     ]
-    assert [(each.status, len(each.result or b"")) for each in told] == [("done", 0), ("done", 500_000)]
-    assert f"600000 bytes, the record exceeds the server's max_message_size of {SIZE}" in told[0].note
-    assert told[0].note in caplog.text
+    assert [(each.status, len(each.result or b"")) for each in told] == [("dead", 0), ("done", 500_000)]
+    assert "600000 bytes exceed the server's max_message_size" in told[0].error
+    assert told[0].error in caplog.text
 
 
 def test_a_cancel_and_a_record_of_many_ids_are_split(world):

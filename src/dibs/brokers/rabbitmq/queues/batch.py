@@ -142,7 +142,8 @@ class PublishBatch:
 
     def too_large(self, location: str, limit: int) -> MessageTooLarge:
         """Return the error for its largest message, whose body has more than `limit` bytes."""
-        largest = max(self.envelopes, key=lambda envelope: len(envelope.body))
+        if (largest := max(self.envelopes, key=lambda envelope: len(envelope.body), default=None)) is None:
+            return MessageTooLarge(f"{location} accepts at most {limit} bytes.")
         return MessageTooLarge(
             f"Message {largest.id} has {len(largest.body)} bytes; {location} accepts at most {limit}. "
             "Store large payloads elsewhere, and send a reference."

@@ -295,6 +295,8 @@ class RabbitProducer:
             return
         todo = deque(batch.unstored())
         batch.unanswered = len(todo)
+        if not batch.envelopes:  # it has only tried a size
+            self._finish(batch)
         self._ready.append((batch, todo))
 
     def _pump(self) -> None:

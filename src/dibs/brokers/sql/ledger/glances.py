@@ -30,7 +30,8 @@ FROM dibs_jobs WHERE seq = coalesce(
 """  # noqa: S608 -- of constants
 # Served by the same. It has a row if one of these jobs has a result that `GLANCE` leaves out.
 ANY_LARGE = f"""
-SELECT 1 FROM dibs_jobs WHERE length(result) > {LARGE_RESULT_BYTES} AND seq IN (SELECT seq FROM dibs_jobs WHERE id IN (
+SELECT 1 FROM dibs_jobs WHERE length(result) > {LARGE_RESULT_BYTES} AND seq IN (
+    SELECT seq FROM dibs_jobs WHERE id IN (
     SELECT value FROM json_each(?1)
     UNION ALL SELECT job FROM dibs_merges WHERE call IN (SELECT value FROM json_each(?1))))
 """  # noqa: S608 -- of constants

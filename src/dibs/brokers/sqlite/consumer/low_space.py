@@ -140,7 +140,7 @@ def without_result(delivery: Delivery, outcome: Outcome) -> Outcome:
     if not isinstance(outcome, Done) or outcome.result is None:
         return outcome
     if is_result_needed(delivery.message):
-        dead = bury_result(f"{_NO_RESULT.capitalize()}.", outcome.run)
+        dead = bury_result(f"{_NO_RESULT}.", outcome.run)
         _LOG.error("job set aside reason=%s job=%s error=%s", dead.reason, one_line(delivery.message.id), dead.error)
         return dead
     return replace(outcome, result=None, note=_NO_RESULT)

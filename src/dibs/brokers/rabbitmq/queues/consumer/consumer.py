@@ -238,6 +238,7 @@ class RabbitConsumer:
                 is_simply_done = FLOW not in message.headers
                 if outcome.result is not None and len(outcome.result) > LARGE_BYTES:
                     self._results.add(hold, len(outcome.result))
+                    is_simply_done = False
             if is_simply_done or (first := self._prepare(hold, message, outcome)) is None:
                 done.append(hold)
             else:
@@ -253,7 +254,9 @@ class RabbitConsumer:
                 Replacement(each, original=message, is_new_job=self._has_ledger) for each in outcome.follow_ups
             ]
         if not isinstance(outcome, FannedOut) and (FLOW not in message.headers or not _is_member(message)):
-            return None if isinstance(outcome, Done | Cancelled) else replacement_of(message, outcome, self._worker)
+            if isinstance(outcome, Done):
+                return flow_outcomes.try_size(hold, message, outcome, self._worker)
+            return None if isinstance(outcome, Cancelled) else replacement_of(message, outcome, self._worker)
         first = flow_outcomes.prepare(hold, message, outcome, self._worker)
         self._on_flow_outcome(hold)
         return first

@@ -21,7 +21,7 @@ from dibs.brokers.rabbitmq.queues.flow_log import to_log
 from dibs.brokers.rabbitmq.queues.gate_stamp import POSITION
 from dibs.brokers.rabbitmq.queues.topology import Names
 from dibs.errors import MessageTooLarge
-from dibs.model.flows import FLOW, death_detail, membership_of
+from dibs.model.flows import FLOW, death_detail, is_result_needed, membership_of
 from dibs.model.headers import NEEDED
 from dibs.model.message import Message, now_ms
 from dibs.outcome import Cancelled, Dead, Done, FannedOut, RetryIn, Run, bury_result
@@ -30,7 +30,7 @@ from dibs.text.logformat import one_line
 _log = logging.getLogger("dibs.rabbitmq")
 
 #: About the most bytes of ends in one message, unless one alone has more, and those of an end without a result.
-_BATCH_BYTES, _END_BYTES = 128 * 1024, 150
+_BATCH_BYTES, _END_BYTES = 128 * 1024, 1024
 
 
 class LogWrite(Replacement, frozen=True, kw_only=True):
@@ -39,16 +39,24 @@ class LogWrite(Replacement, frozen=True, kw_only=True):
     records: Sequence[FlowRecord]
     #: The new members of a fan-out.
     children: Sequence[Message] = ()
-    #: It counts as too large unless the server also accepts a message of this size.
-    trial_bytes: int = 0
 
     def batch(self, names: Names) -> PublishBatch:
         """Return the batch that publishes them."""
         batch = batch_of([], names)
         batch.add_flow(to_log(records.encode(self.records), names, job_id=self.message.id), self.children)
-        batch.largest_bytes = max(batch.largest_bytes, self.trial_bytes)
         if self.is_new_job:
             batch.flow_records = ledger_records(self.children, [self.message])
+        return batch
+
+
+class _Trial(Replacement, frozen=True, kw_only=True):
+    """Publishes nothing, but counts as too large unless the server accepts a message of this size."""
+
+    size_bytes: int
+
+    def batch(self, names: Names) -> PublishBatch:
+        batch = batch_of([], names)
+        batch.largest_bytes = self.size_bytes
         return batch
 
 
@@ -63,7 +71,7 @@ def prepare(
     match outcome:
         case Done():
             _add_end(hold, message, done_record(message, outcome, now))
-            return _try_size(message, outcome, worker) if NEEDED in message.headers else None
+            return try_size(hold, message, outcome, worker)
         case Cancelled():
             _add_end(hold, message, records.ended(message, "cancelled", now))
             return None
@@ -134,17 +142,18 @@ def _bury(hold: HeldMessage, message: Message, outcome: Dead, worker: str) -> Re
     return replacement_of(message, outcome, worker)
 
 
-def _try_size(message: Message, outcome: Done, worker: str) -> Replacement | None:
-    """Return a write without records that shows, before the job counts as done, whether its result can travel."""
-    if (size := len(outcome.result or b"")) <= _BATCH_BYTES:
+def try_size(hold: HeldMessage, message: Message, outcome: Done, worker: str) -> Replacement | None:
+    """Return a write that shows, before any job counts as done, whether its result can travel."""
+    is_needed = is_result_needed(message) and (hold.entry is not None or NEEDED in message.headers)
+    if (size := len(outcome.result or b"")) <= _BATCH_BYTES or not is_needed:
         return None
 
     def bury(hold: HeldMessage, _error: MessageTooLarge) -> Replacement:
         hold.follow_ups = []
-        reason = f"Its {size} bytes exceed the server's max_message_size."
+        reason = f"its {size} bytes exceed the server's max_message_size."
         return _replace_end(hold, message, bury_result(reason, outcome.run), worker)
 
-    return LogWrite(message, on_too_large=bury, records=[], trial_bytes=size + _END_BYTES)
+    return _Trial(message, on_too_large=bury, size_bytes=size + _END_BYTES)
 
 
 def _omit_result(message: Message, _hold: HeldMessage, _error: MessageTooLarge) -> Replacement:

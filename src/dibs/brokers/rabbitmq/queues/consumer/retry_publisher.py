@@ -90,7 +90,7 @@ class Republisher:
             if link.trouble is None and str(error) not in self._next_log:  # an outage has its own warning
                 self._next_log[str(error)] = now + _NEXT_REPORT
                 text = "Retries or dead letters cannot be stored; trying again. jobs=%d job=%s error=%s"
-                _log.error(text, len(stalled), batch.envelopes[0].id, error)
+                _log.error(text, len(stalled), _job_of(stalled[0], batch), error)
         self._report_later()
 
     def _recall_overdue(self, hold: HeldMessage) -> None:
@@ -126,7 +126,7 @@ class Republisher:
         if hold not in self._underway:
             return  # given up
         _, batch = self._underway.pop(hold)
-        if batch.is_stored:
+        if batch.is_stored and (batch.envelopes or batch.error is None):
             hold.replacement = None
             self._done_waiting(hold)
             self._on_stored(hold)
@@ -142,7 +142,7 @@ class Republisher:
     def _on_refused(self, hold: HeldMessage, batch: PublishBatch) -> None:
         self._refused[hold] = self._refused.get(hold, 0) + 1
         pause = _BACKOFF.delay_after(self._refused[hold])
-        job, queues = batch.envelopes[0].id, ", ".join(batch.queues)
+        job, queues = _job_of(hold, batch), ", ".join(batch.queues)
         text = "An outcome can't be stored; trying again in %.0f s. job=%s queue=%s error=%s"
         _log.error(text, pause, job, queues, batch.error)
         self._report_fault(hold, batch.error)
@@ -166,3 +166,8 @@ class Republisher:
     def _check_idle(self) -> None:
         if len(self._refused) == len(self._waiting):
             self._is_idle.set()
+
+
+def _job_of(hold: HeldMessage, batch: PublishBatch) -> str:
+    """A batch that only tries a size has no message."""
+    return batch.envelopes[0].id if batch.envelopes else hold.replacement.message.id if hold.replacement else ""
