@@ -70,9 +70,11 @@ def test_one_dead_letter_is_shown_whole_whatever_queue_it_is_in(shell: Shell) ->
     as_json = shell.ok("dead", "show", job_id, "--json").json()
 
     assert all(word in shown for word in (job_id, "fragile", "tasks.fail", "Traceback", "in fail", "attempts:"))
-    assert shown.endswith('body, 29 bytes:\n{\n  "args": [\n    "boom"\n  ],\n  "kwargs": {}\n}\n')
+    assert shown.endswith(
+        'body, 46 bytes:\n{\n  "args": [\n    "boom"\n  ],\n  "kwargs": {},\n  "names": [\n    "text"\n  ]\n}\n'
+    )
     assert shown.count("+09:00") == 2
-    assert as_json["body"] == '{"args":["boom"],"kwargs":{}}'
+    assert as_json["body"] == '{"args":["boom"],"kwargs":{},"names":["text"]}'
     assert (as_json["id"], as_json["crashes"], as_json["body_base64"]) == (job_id, 0, None)
 
 

@@ -202,7 +202,7 @@ def test_a_dead_job_is_shown_with_its_error(shell: Shell, three: Sequence[str]) 
 def test_all_of_a_job_is_there_for_programs(shell: Shell, three: Sequence[str]) -> None:
     done, dead, delayed = (shell.ok("job", job_id, "--json").json() for job_id in three)
 
-    assert (done["status"], done["result"], done["body"]) == ("done", 3, '{"args":[1],"kwargs":{}}')
+    assert (done["status"], done["result"], done["body"]) == ("done", 3, '{"args":[1],"kwargs":{},"names":["left"]}')
     assert [run["outcome"] for run in done["runs"]] == ["done"]
     assert done["enqueued"].endswith("+00:00")
     assert (dead["reason"], dead["result"]) == ("failed", None)

@@ -139,7 +139,11 @@ def test_a_job_from_its_enqueue_to_its_result(rabbit_shell: Shell) -> None:
     listed = {job["id"]: job["status"] for job in shell.ok("jobs", "--json").json()["jobs"]}
     assert listed == {done: "done", failed: "dead"}
     whole = shell.ok("job", done, "--json").json()
-    assert (whole["status"], whole["result"], whole["body"]) == ("done", 3, '{"args":[1],"kwargs":{}}')
+    assert (whole["status"], whole["result"], whole["body"]) == (
+        "done",
+        3,
+        '{"args":[1],"kwargs":{},"names":["left"]}',
+    )
     assert [run["outcome"] for run in whole["runs"]] == ["done"]
     assert "\nresult:\n3\n" in shell.ok("job", done).out
 

@@ -72,8 +72,6 @@ def test_every_other_value_names_a_conversion_that_works(project):
         (form, "its cleaned_data", lambda form: form.cleaned_data),
         (form["name"], "its value()", lambda field: field.value()),
         (Form({{}}).errors, ".get_json_data()", lambda errors: errors.get_json_data()),
-        (Size.SMALL, "its .value", lambda member: member.value),
-        (pathlib.Path("a"), "with str()", str),
         (FieldFile(None, models.FileField(), "a.txt"), "its name", lambda file: file.name),
         (SimpleLazyObject(lambda: "token"), "with str()", str),
         (lazy(list, list)(), "list()", list),

@@ -103,12 +103,12 @@ def test_a_result_that_cannot_be_stored_is_no_reason_to_do_the_work_again(stage:
     assert (outcome.reason, outcome.error.startswith("The result cannot be stored:")) == ("failed", True)
 
 
-def test_a_private_result_is_not_looked_at(stage: Stage) -> None:
+def test_a_result_that_is_not_kept_is_not_looked_at(stage: Stage) -> None:
     class Model:
         def model_dump(self, **_options):
             pytest.fail("this would be slow")
 
-    assert ended(stage.run_message(lambda: {"secret": Model()}, is_private=True)) == (None, None)
+    assert ended(stage.run_message(lambda: {"rows": Model()}, keep=0)) == (None, None)
 
 
 @BOTH

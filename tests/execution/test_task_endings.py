@@ -146,7 +146,7 @@ def test_a_result_that_cannot_be_stored_makes_a_dead_letter_unless_it_is_not_kep
     unkept = [run(lambda: result, **options)[0] for options in ({"private": True}, {"keep": 0})]
 
     assert (outcome.reason, said in outcome.error, "secretsecret" in outcome.error) == ("failed", True, False)
-    assert [(type(each), each.result) for each in unkept] == [(Done, None)] * 2
+    assert unkept == [Done()] * 2
 
 
 @pytest.mark.parametrize(("code", "kind"), [(0, Done), (None, Done), (1, Dead), ("", Dead), ("0", Dead)])
@@ -168,3 +168,16 @@ def test_an_exit_by_a_signal_handler_is_not_a_success(wrap):
 
     signal.signal(signal.SIGUSR1, former)
     assert isinstance(outcome, Dead)
+
+
+def test_an_integer_that_a_float_cannot_hold_is_returned_whole():
+    app = Dibs("memory://")
+
+    @app.task(name="count")
+    def count() -> float:
+        return 2**53 + 1
+
+    job = count.enqueue()
+    app.drain()
+
+    assert job.result(0) == 2**53 + 1

@@ -77,7 +77,7 @@ def test_a_job_of_dibs_is_a_message_that_any_client_can_read(rabbit_node: Node, 
 
     assert body is not None
     assert properties is not None
-    assert json.loads(body) == {"args": ["a.png"], "kwargs": {"width": 200}}
+    assert json.loads(body) == {"args": ["a.png"], "kwargs": {"width": 200}, "names": ["path"]}
     assert properties.message_id == job.id
     assert properties.type == "resize"
     assert properties.content_type == "application/json"

@@ -11,6 +11,7 @@ from decimal import Decimal
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Annotated, Any
+from urllib.parse import urlparse
 from zoneinfo import ZoneInfo
 
 import pydantic
@@ -135,6 +136,16 @@ def test_the_value_of_a_secret_arrives_as_it_was_sent(app, name):
 @pytest.mark.parametrize("name", CONVERTED)
 def test_a_value_of_another_type_arrives_as_annotated(app, name):
     check_every_place(app, *CONVERTED[name])
+
+
+def test_the_views_of_a_dict_and_the_named_tuples_of_python_need_no_annotation(app):
+    stock = {7: (1, 2)}
+    sent = [stock.keys(), stock.values(), stock.items(), urlparse("https://example.com/a")]
+
+    job = app.task(name="echo")(lambda value: value).enqueue(sent)
+    app.drain()
+
+    assert repr(job.result(0)) == repr(sent)
 
 
 def test_one_odd_item_among_many_is_carried(app):

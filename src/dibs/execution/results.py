@@ -30,7 +30,8 @@ def end_with(
     # A flow takes the result of a unique job into which one of its calls was merged.
     is_input = FLOW in headers or (KEYS in headers and (keys := read_keys(headers)) is not None and bool(keys.unique))
     outcome: Done | Dead = Done(None, None, run)
-    if is_needed or (is_input and not message.is_private) or result is None or type(result) is int:
+    # A job that is older than its task's `private=True` still keeps its result.
+    if is_needed or is_input or (message.is_private and message.keep > 0) or result is None or type(result) is int:
         try:
             stored = join(*(place or _OF_CONSUMER).write_result(result, is_input=is_input))
         except HasPlaceholder:

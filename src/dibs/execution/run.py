@@ -5,7 +5,6 @@ from __future__ import annotations  # or a field would import its lazy class
 import inspect
 import logging
 import os
-import sys
 import time
 from _thread import allocate_lock  # bound before gevent can patch it
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
@@ -30,7 +29,6 @@ from dibs.model import codec
 from dibs.model.headers import JOURNAL
 from dibs.model.message import Message, now_ms
 from dibs.model.options import Policy, find_snooze
-from dibs.model.serialization.encrypted import SECRET_MODULE
 from dibs.model.start_marks import bury_lost_run
 from dibs.outcome import (
     LOG_LINES,
@@ -241,9 +239,7 @@ class Call(msgspec.Struct, frozen=True):
         run = Run(started, now_ms(), watch.lines()) if watch.steps is None else self._end_steps(watch, started)
         if watch.is_interrupted_at_save or watch.may_have_given_up or (watch.journal and watch.journal.refusal):
             return self._give_back(watch, run)  # otherwise half a job could count as done
-        if self.body is None and (  # where `Secret` is used, a number may be one that must not be stored
-            result is None or (type(result) is int and result.bit_length() < 64 and SECRET_MODULE not in sys.modules)
-        ):
+        if self.body is None and (result is None or (type(result) is int and self._stays_int(result))):
             return Done(codec.ENCODER.encode(result), None, run)  # most jobs return nothing, or a count or an id
         if type(result) not in _NEVER_AWAITABLE and inspect.isawaitable(result):
             return self._never_ran(
@@ -293,6 +289,10 @@ class Call(msgspec.Struct, frozen=True):
             why = "returned a coroutine that was never awaited, so it never ran. Write `return await …`."
             return self._never_ran(result, why, run)
         return self._done(watch, result, run)
+
+    def _stays_int(self, result: int) -> bool:
+        """Tell whether a number fits any `max_result_bytes`, and its annotation restores it."""
+        return result.bit_length() < 64 and (self.signature is None or int in self.signature.result.carrier.sure)
 
     def _resume(self, watch: Watch) -> None:
         """Continue with what the job's earlier runs have left."""

@@ -38,6 +38,7 @@ class _DecoratedSignature(Signature):
     def __init__(self, function: Callable[..., Any], name: str, outer: OuterParameters, declared: Signature) -> None:
         super().__init__(function, name, outer, is_private=declared._is_private, is_lenient=declared._is_lenient)  # noqa: SLF001
         self._declared = declared
+        self._orders = declared._orders = [self._positional, declared._positional]  # noqa: SLF001
         declared.other_results = lambda: self.other_results()  # noqa: PLW0108 -- the app replaces it
         #: Without a supplied argument, the function's own parameters explain a refusal best.
         self._is_supplied = _required(outer.signature) != _required(outer.declared)

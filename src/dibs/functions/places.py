@@ -40,6 +40,7 @@ class Place:
         name: begins the path of a part, as in `order.lines[3]`.
         is_private: the keys of dicts are data, which no message may show.
         is_lenient: a value that would be refused gives only a warning, unless the annotation has a `Secret`.
+        advice: sentences for a value that does not fit, with a leading space.
         more: see `Classes`.
     """
 
@@ -51,11 +52,13 @@ class Place:
         *,
         is_private: bool = False,
         is_lenient: bool = False,
+        advice: str = "",
         more: Callable[[], Iterable[Any]] = tuple,
     ) -> None:
         self.hint = hint
         self.subject = subject
         self._name = name
+        self._advice = advice
         self._is_private = is_private
         self.carrier = Carrier(hint, more, lambda: self._warn_once(f"{subject} {_NOT_ENCRYPTED}", notices.log))
         self.is_lenient = is_lenient and not self.carrier.has_secrets
@@ -144,7 +147,7 @@ class Place:
                 return value
         except Refusal as refusal:
             kind = CodeLacks if isinstance(refusal, Unknown) else BadArguments
-            raise kind(f"{self.subject}: {refusal}.") from refusal.__cause__
+            raise kind(f"{self.subject}: {refusal}.{self._advice}") from refusal.__cause__
 
     def write_item(self, value: Any) -> bytes:
         """Return a value that a running job saves, as one string. A refusal causes no retry."""
@@ -165,8 +168,8 @@ class Place:
         path = (
             find_path(self._name, value, refusal.part, hides_keys=self._is_private) if refusal.part is not ... else ""
         )
-        verb = "" if isinstance(refusal, Misfit) else " can't be sent"
-        return BadArguments(f"{self.subject}{verb}: {refusal}.{f' It is at {path}.' * bool(path)}")
+        verb, advice = ("", self._advice) if isinstance(refusal, Misfit) else (" can't be sent", "")
+        return BadArguments(f"{self.subject}{verb}: {refusal}.{f' It is at {path}.' * bool(path)}{advice}")
 
     def _warn_of_misfit(self, error: str, warn: Callable[[str], object]) -> None:
         """The error of a type's own validation may show the value."""

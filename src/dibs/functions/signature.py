@@ -106,6 +106,8 @@ class Signature:
         self._positional = [
             p.name for p in parameters if p.kind in (_Kind.POSITIONAL_ONLY, _Kind.POSITIONAL_OR_KEYWORD)
         ]
+        #: The lists of positional parameters with which this code may have stored a call.
+        self._orders = [self._positional]
         self._rest = next((p.name for p in parameters if p.kind is _Kind.VAR_POSITIONAL), None)
         self._keywords = {p.name for p in parameters if p.kind in (_Kind.KEYWORD_ONLY, _Kind.POSITIONAL_OR_KEYWORD)}
         self._others = next((p.name for p in parameters if p.kind is _Kind.VAR_KEYWORD), None)
@@ -337,7 +339,8 @@ class Signature:
     def by_name[T](self, args: list[T], kwargs: dict[str, T], names: list[str]) -> tuple[list[T], dict[str, T]]:
         """Give each stored value to the parameter for which it was passed, although a deployment has moved that."""
         own, rest = self._positional, args[len(names) :]
-        if not names or names == own or (not rest and names == own[: len(names)]) or (self._rest and not own):
+        is_unmoved = not names or names == own or (self._rest and not own)
+        if is_unmoved or any(names == (each if rest else each[: len(names)]) for each in self._orders):
             return args, kwargs
         named, moved = dict(zip(names, args, strict=False)), list[T]()
         for name in own:
@@ -413,6 +416,7 @@ class Signature:
             shown,
             is_private=self._is_private,
             is_lenient=self._is_lenient and name not in self.checkpoints,
+            advice="" if name == "return" else self._outer.advice,
             more=lambda: self.other_results(),  # noqa: PLW0108 -- the app replaces it
         )
 

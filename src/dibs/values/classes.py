@@ -1,6 +1,6 @@
-"""The classes that a fix may name: those of an annotation, their subclasses, and enums. All are already imported.
+"""The classes that a fix may name: those of an annotation, their subclasses, enums and Python's named tuples.
 
-Any program can write to a queue. So a stored name must not select a class that the reader has not asked for.
+Any program can write to a queue. So a stored name imports nothing, and selects no other class.
 """
 
 import enum
@@ -73,15 +73,14 @@ def _named_in(hints: list[Any]) -> dict[Any, Any]:
     for part in (part for hint in hints for part in parts_of(hint, has_fields)):
         inner = part.__origin__ if typing.get_origin(part) is typing.Annotated else part
         kind = typing.get_origin(inner) or inner
-        if type(kind) is sentinel or (isinstance(kind, type) and not _is_standard(kind)):
+        if type(kind) is sentinel or (isinstance(kind, type) and (has_fields(kind) or not _is_in_python(kind))):
             named.setdefault(kind, kind if has_fields(kind) else part)
             named.setdefault(origin_of(kind), origin_of(kind))
     return named
 
 
-def _is_standard(kind: type) -> bool:
-    package = kind.__module__.partition(".")[0]
-    return package in sys.stdlib_module_names and package not in MAIN and not has_fields(kind)
+def _is_in_python(kind: type) -> bool:
+    return kind.__module__.partition(".")[0] in sys.stdlib_module_names and kind.__module__ not in MAIN
 
 
 def _search(name: str, named: dict[Any, Any], *, may_have_moved: bool = True) -> Any:
@@ -96,7 +95,10 @@ def _search(name: str, named: dict[Any, Any], *, may_have_moved: bool = True) ->
 
 
 def _candidates(named: dict[Any, Any]) -> Iterator[Any]:
-    pending, seen = [*named, enum.Enum], set[int]()
+    standard = [
+        kind for kind in tuple.__subclasses__() if _is_in_python(kind) and has_fields(kind)
+    ]  # as of `urlparse`
+    pending, seen = [*named, enum.Enum, *standard], set[int]()
     for kind in pending:
         if id(kind) not in seen:
             seen.add(id(kind))

@@ -5,7 +5,7 @@ of annotations: the values are already converted, and each one must arrive exact
 """
 
 import enum
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterator, MappingView
 from contextlib import suppress
 from itertools import compress, count, starmap
 from operator import attrgetter, eq, is_, ne
@@ -31,6 +31,7 @@ from dibs.values.standard_types import (
     SEQUENCES,
     SURROGATES,
     TIME,
+    VIEWS,
     as_standard,
     is_same_kind,
     is_stand_in,
@@ -279,7 +280,8 @@ class Comparison:
             for record in compress(records, map(ne, sent, back)):
                 raise Unsendable(
                     f"the field {layout.kind.__name__}.{name or 'model_extra'} is excluded from the JSON, or its "
-                    "serializer changes it. dibs does not store what a class hides. Pass that value separately",
+                    "serializer changes it. dibs does not store what a class hides. Give the field the value that "
+                    "its JSON has, and send any other separately",
                     record,
                 )
         return fix
@@ -335,11 +337,13 @@ class Comparison:
         first, kind, other = sent[0], type(sent[0]), type(back[0])
         if isinstance(first, Iterator):
             raise Unsendable("an iterator can be read only once. Annotate and pass a list", first)
-        if kind is other:
+        if kind is other and not isinstance(first, MappingView):
             for value in (own for own, copy in zip(sent, back, strict=True) if not _is_equal(own, copy)):
                 _refuse_changed(value)
             tokens = [each._fix for each in sent] if isinstance(first, Encrypted) else []  # noqa: SLF001
             return [["sealed", tokens]] if any(tokens) else []
+        if kind.__module__ == "builtins" and kind.__name__ in VIEWS:
+            return [*self.find_fix(list(map(list, sent)), back), [kind.__name__]]
         if is_stand_in(first) or (other in kind.__mro__ and other in LEAVES and other not in SCALARS):
             return self.find_fix(list(map(as_standard, sent)), back)
         if self._seen is None and (self._may_be_unread or self._classes.has(kind)):
@@ -389,9 +393,9 @@ def _is_equal(sent: Any, back: Any) -> bool:
 
 
 def _refuse_private(record: Any) -> NoReturn:
-    cause = (
-        f"a private attribute of this {type(record).__name__} would be lost. Make it a field, or pass it separately"
-    )
+    layout: Any = layout_of(type(record))
+    names = " or ".join(layout.read_private([record])[0] or ()) or "one"
+    cause = f"a private attribute of this {type(record).__name__} would be lost. Make {names} a field"
     raise Refusal(cause, record)
 
 
@@ -412,5 +416,5 @@ def _refuse_unnamed(value: Any) -> NoReturn:
         raise Unsendable(ANNOTATE.removesuffix("."), value)
     name, standard = type(value).__name__, type(value if layout_of(type(value)) else as_standard(value))
     if standard is not type(value):
-        raise Refusal(f"a {name} would arrive as a {standard.__name__}. Annotate it as that, or convert it", value)
+        raise Refusal(f"a {name} would arrive as a {standard.__name__}. Annotate it as {standard.__name__}", value)
     raise Refusal(f"the annotation does not name the class {name}. Name it or a base class there", value)

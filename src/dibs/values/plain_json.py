@@ -4,7 +4,6 @@ It is only close to a part that JSON lacks: NaN is null, half an emoji is U+FFFD
 """
 
 import enum
-import numbers
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -42,7 +41,7 @@ def _approximate(value: Any, encode: Encode, failure: Exception) -> bytes:
     kind: Any = type(value)
     if issubclass(kind, enum.Enum):
         return encode(value.name)
-    if issubclass(kind, str) or kind is complex or issubclass(kind, numbers.Rational) > issubclass(kind, int):
+    if issubclass(kind, str) or kind is complex or kind.__module__ == "fractions":
         return encode(_as_text(value))
     if kind is sentinel or value is msgspec.UNSET:
         return b"null"

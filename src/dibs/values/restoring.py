@@ -33,6 +33,7 @@ from dibs.values.standard_types import (
     MAPPINGS,
     SEQUENCES,
     SURROGATES,
+    VIEWS,
     make_container,
     refill,
     with_zone,
@@ -58,7 +59,8 @@ def refuse_foreign(value: Any) -> None:
     for part in walk(value):
         if type(part) is Foreign:
             name = part.name.replace(":", ".")
-            raise Unknown(f"it has a {name:.200}. Import that class, and name it or a base class in the annotation")
+            what = "that class or a base class, which must be imported" if part.is_record else "its standard type"
+            raise Unknown(f"it has a {name:.200}. Annotate it with {what}")
 
 
 class Restorer:
@@ -104,7 +106,7 @@ class Restorer:
                 return None
         return column
 
-    def _apply_to_values(self, column: Column, step: Any) -> Column:  # noqa: C901, PLR0911 -- one case per step
+    def _apply_to_values(self, column: Column, step: Any) -> Column:  # noqa: C901, PLR0911, PLR0912 -- one case per step
         match step:
             case ["is", list(values)] if len(values) == len(column):
                 return values
@@ -113,6 +115,8 @@ class Restorer:
                 return [each if type(each) is kind else read(each) for each in column]
             case [name, *option] if name in CONTAINERS:
                 return [make_container(CONTAINERS[name], each, *option) for each in column]
+            case [name] if name in VIEWS:
+                return list(map(VIEWS[name], column))
             case ["zone", name, fold]:
                 return list(map(with_zone, column, repeat(name), repeat(fold)))
             case ["member", name, by_name]:

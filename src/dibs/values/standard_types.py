@@ -64,6 +64,12 @@ SURROGATES = Leaf(
 SEQUENCES: frozenset[Any] = frozenset((list, tuple, set, frozenset, deque))
 MAPPINGS: frozenset[Any] = frozenset((dict, frozendict, OrderedDict, Counter, defaultdict))
 CONTAINERS = {kind.__name__: kind for kind in SEQUENCES | MAPPINGS}
+#: The views of a dict, each with a function that makes one with these items.
+VIEWS: dict[str, Callable[[Any], Any]] = {
+    "dict_keys": lambda items: dict.fromkeys(items).keys(),
+    "dict_values": lambda items: dict(enumerate(items)).values(),
+    "dict_items": lambda items: dict(items).items(),
+}
 _FACTORIES = CONTAINERS | {kind.__name__: kind for kind in (int, float, str, bool, Decimal)}
 
 

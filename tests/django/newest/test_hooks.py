@@ -84,7 +84,7 @@ def test_a_call_is_stored_as_it_was_written(configure):
 
     result = task(send).enqueue("A", subject="Hi")
 
-    assert app.job(result.id).info().body == b'{"args":["A"],"kwargs":{"subject":"Hi"}}'
+    assert app.job(result.id).info().body == b'{"args":["A"],"kwargs":{"subject":"Hi"},"names":["email"]}'
 
 
 def test_a_job_that_an_older_version_stored_by_position_gets_its_keywords(configure):

@@ -12,12 +12,12 @@ WRAPPERS = {"TypeAliasType": "__value__", "NewType": "__supertype__", "TypeVar":
 
 def is_model(kind: Any) -> bool:
     """Tell whether this is a subclass of pydantic's `BaseModel`."""
-    return isinstance(kind, type) and hasattr(kind, "model_fields") and hasattr(kind, "model_construct")
+    return issubclass(type(kind), type) and hasattr(kind, "model_fields") and hasattr(kind, "model_construct")
 
 
 def has_fields(kind: Any) -> bool:
     """Tell whether this is a dataclass, an attrs class, a Struct, a named tuple, a TypedDict or a model."""
-    if not isinstance(kind, type):
+    if not issubclass(type(kind), type):  # a mock may pose as a class
         return False
     marks = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "__required_keys__", "model_construct")
     return any(hasattr(kind, mark) for mark in marks) or (issubclass(kind, tuple) and hasattr(kind, "_fields"))

@@ -30,7 +30,7 @@ def is_from_pydantic(thing: Any) -> bool:
     """Tell whether a class, or a part of an annotation, is defined by pydantic or describes itself to pydantic."""
     if "pydantic" not in sys.modules or is_secret(thing):
         return False
-    if Value in getattr(typing.get_origin(thing) or thing, "__mro__", ()):
+    if issubclass(type(kind := typing.get_origin(thing) or thing), type) and Value in kind.__mro__:
         return False
     package = str(getattr(thing, "__module__", "")).partition(".")[0]
     return package in {"pydantic", "pydantic_core"} or hasattr(thing, "__get_pydantic_core_schema__")

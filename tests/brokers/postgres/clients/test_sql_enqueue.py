@@ -27,7 +27,7 @@ SELECT queue, state, priority, lane, keep, private, task, content_type, attempt,
        (SELECT count(*) FROM dibs.dibs_waiting WHERE place = seq AND of_queue = queue), job.body = '',
        (SELECT limit_key FROM dibs.dibs_order AS line WHERE line.job = id AND position = seq),
        (SELECT jsonb_object_agg(name, text) FROM dibs.dibs_tags AS tag WHERE tag.job = id),
-       convert_from(coalesce(apart.body, job.body), 'UTF8')::jsonb, due, enqueued, headers
+       convert_from(coalesce(apart.body, job.body), 'UTF8')::jsonb - 'names', due, enqueued, headers
 FROM dibs.dibs_jobs AS job LEFT JOIN dibs.dibs_bodies AS apart ON apart.job = id WHERE id = %s
 """
 one_database = settings(
