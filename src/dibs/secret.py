@@ -140,7 +140,8 @@ def _encrypt(value: Any) -> tuple[str, str, tuple[type, ...]] | Exception:
     except Refusal as refusal:  # its text may be from the value's own code
         part = value if refusal.part is ... else refusal.part
         path = find_path("value", value, part, hides_keys=True) or "value"
-        return BadArguments(f"Secret(...): the {type(part).__name__} at {path} cannot be sent, as in an argument.")
+        advice = " Encrypt a dict with its get_secret_value()." if hasattr(part, "get_secret_value") else ""
+        return BadArguments(f"Secret(...): the {type(part).__name__} at {path} cannot be sent.{advice}")
     classes = tuple({type(part): None for part in walk(value)}) if fixes else ()
     return key.encrypt(data), key.encrypt(fixes) if fixes else "", classes
 

@@ -76,7 +76,7 @@ UNSENDABLE = {
     "a model's iterator": (*holding(Iterable[str], [DATA]), "read only once", ".content"),
     "a private attribute": (list[User], [with_attribute(User(name="a"), "_token", DATA)], "private attribute", "[0]"),
     "a lambda as factory": (list, [defaultdict(lambda: DATA)], "factory of this defaultdict", "[0]"),
-    "a zone without a name": (list[dt.datetime], [NOON.replace(tzinfo=Summer())], "has no name", "[0]"),
+    "a zone without a name": (list[dt.datetime], [NOON.replace(tzinfo=Summer())], "its time zone is from", "[0]"),
 }
 REFUSED = MISFITS | UNSENDABLE
 
@@ -133,8 +133,8 @@ def test_an_unannotated_result_reaches_a_job_that_names_its_class_or_dict(app, h
         (str, b"a", "Convert it with .encode() or .decode()", str, bytes.decode),
         (dt.date, NOON, "Convert it to the annotated type", dt.date, dt.datetime.date),
         (Any, samples.Invoice(), "Name it or a base class", Document, None),
-        (Any, samples.Html("<b>"), "would arrive as a str. Annotate it as that", str, None),
-        (Any, samples.Labels([1]), "would arrive as a list. Annotate it as that, or convert it", Any, list),
+        (Any, samples.Html("<b>"), "would arrive as a str. Annotate it as str", str, None),
+        (Any, samples.Labels([1]), "would arrive as a list. Annotate it as list", Any, list),
         (Any, iter(()), "Convert it with list()", Any, list),
         (Any, defaultdict(lambda: 1), "Convert it with dict()", Any, dict),
         (
@@ -160,7 +160,7 @@ def test_a_private_attribute_arrives_once_it_is_a_field(app):
     private = dataclasses.make_dataclass("Client", [("name", str)])
     public = dataclasses.make_dataclass("Client", [("name", str), ("_visits", int)])
 
-    with pytest.raises(BadArguments, match="Make it a field"):
+    with pytest.raises(BadArguments, match="Make _visits a field"):
         as_argument(app, private, with_attribute(private("a"), "_visits", 1))
 
     assert as_argument(app, public, public("a", 1)) == [public("a", 1)]

@@ -87,7 +87,7 @@ def test_a_fix_selects_no_other_class_and_imports_nothing(app, tmp_path, monkeyp
     monkeypatch.syspath_prepend(tmp_path)
 
     for step in steps_that_name(name):
-        with pytest.raises(BadArguments, match="Import that class"):
+        with pytest.raises(BadArguments, match="Annotate it with"):
             read(app, hint, {}, [step])
 
     assert "tripwire" not in sys.modules

@@ -1,6 +1,7 @@
 """Computes the keys of a call. Equal arguments must give equal keys in every process and every version of dibs."""
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -233,7 +234,7 @@ class KeyRule(msgspec.Struct, frozen=True, kw_only=True):
         """Return the parts of a call's keys, without `more`."""
         unique: Parts | None = None if self.own_key is None else [("key", to_json(self.own_key))]
         if unique is None and self.select_unique is not None:
-            unique = _parts(self.select_unique, given, decoded)
+            unique = _parts(self.select_unique, given, decoded, self.signature)
         by = None
         if self.limit is not None:
             by = _parts(self.select_by, given, decoded) if self.select_by else []
@@ -289,17 +290,19 @@ def _may_be_set(label: str, parts: Parts | None) -> bool:
     return may_name(label, tuple(name for name, _ in parts))
 
 
-def _parts(select: Selector, given: _Arguments, decoded: _Arguments) -> Parts | None:
+def _parts(
+    select: Selector, given: _Arguments, decoded: _Arguments, names_in: Signature | None = None
+) -> Parts | None:
     """Return the arguments as the task receives them, or None if one has a placeholder.
 
-    A set counts as given, since it may arrive as a list.
+    A set counts as given, since it may arrive as a list. With `names_in`, a class counts unless JSON tells it.
     """
     parts: Parts = []
     for (name, sent), received in zip(select(*given).items(), select(*decoded).values(), strict=True):
         if isinstance(sent, Header) and name == repr(sent):
             parts.append((name_of(sent), None))
             continue
-        normalizer = Normalizer()
+        normalizer = Normalizer() if names_in is None else Normalizer(partial(names_in.is_ambiguous, name))
         try:
             value = normalizer.convert(sent)
             parts.append(

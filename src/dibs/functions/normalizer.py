@@ -2,7 +2,9 @@
 
 import dataclasses
 import math
+import re
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, cast
 
@@ -12,11 +14,17 @@ from dibs.errors import BadArguments
 from dibs.model import codec
 lazy from dibs.model.serialization.value_paths import walk
 
+_SURROGATE = re.compile("[\ud800-\udfff]")
+
 
 class Normalizer:
-    """Converts a value to JSON values in which dictionaries and sets are sorted."""
+    """Converts a value to JSON values in which dictionaries and sets are sorted.
 
-    def __init__(self) -> None:
+    `is_named` selects the classes whose name is part of the form, so that `Buy(7)` differs from `Sell(7)`.
+    """
+
+    def __init__(self, is_named: Callable[[type], bool] = lambda _: False) -> None:
+        self._is_named = is_named
         self.has_set = False
         self._is_basic = True
 
@@ -36,6 +44,8 @@ class Normalizer:
         if type(value) in codec.SCALARS:
             if type(value) is float and not math.isfinite(value):  # JSON has only null for them
                 return {"float": repr(value)}
+            if type(value) is str and not value.isascii() and _SURROGATE.search(value):  # UTF-8 lacks them
+                return {"text": ascii(value)}
             return int(value) if type(value) is float and value.is_integer() else value
         if isinstance(value, set | frozenset):
             self.has_set = True
@@ -47,15 +57,12 @@ class Normalizer:
         if isinstance(value, dict):
             items = {str(self._convert(key)): item for key, item in value.items() if item is not msgspec.UNSET}
             return {key: self._convert(items[key]) for key in sorted(items)}
-        if (fields := self._read_fields(value)) is not None:
+        if (fields := _fields(value)) is not None:
             with suppress(BadArguments):  # only the model itself can encode one of its fields
-                return self._convert(fields)
+                return self._convert({type(value).__name__: fields} if self._is_named(type(value)) else fields)
         if hasattr(value, "get_secret_value") and not self._is_basic:
             raise BadArguments(f"A {type(value).__name__} cannot be part of a key. Name the other parameters.")
         return self._convert(codec.decode(codec.encode(value, is_basic=self._is_basic, is_exact=True)))
-
-    def _read_fields(self, value: Any) -> dict[str, Any] | None:
-        return _fields(value)
 
 
 def _fields(value: Any) -> dict[str, Any] | None:

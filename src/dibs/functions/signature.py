@@ -323,6 +323,10 @@ class Signature:
         """Return the place of a parameter or a checkpoint."""
         return self._places[name]
 
+    def is_ambiguous(self, name: str, kind: type) -> bool:
+        """Tell whether a parameter could get an object of another class with the same JSON."""
+        return name in self._places and self._places[name].carrier.is_ambiguous(kind)
+
     def decode_each(self, call: Arguments) -> tuple[list[Any], dict[str, Any]]:
         """Decode each value, without checking that they form a valid call. One without JSON becomes `...`."""
         fixes, count = call.each_fix(), len(call.args)

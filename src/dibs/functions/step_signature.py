@@ -161,7 +161,7 @@ class _Identity(Normalizer):
     """Also tells `Charge(5)` from `Refund(5)`, and models by their private attributes. A class counts by its name."""
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__(lambda _: True)
         #: For each record, outer ones first: the name of its class, and the forms of its fields and defaults.
         self.records: list[tuple[str, dict[str, Any], dict[str, bytes]]] = []
 
@@ -181,10 +181,6 @@ class _Identity(Normalizer):
             self.records.insert(place, (kind.__name__, fields, _constant_defaults(kind)))
         private = getattr(value, "__pydantic_private__", None)
         return [form, super()._convert(private)] if private else form
-
-    def _read_fields(self, value: Any) -> dict[str, Any] | None:
-        fields = super()._read_fields(value)
-        return None if fields is None else {type(value).__name__: fields}
 
 
 def _is_annotation(value: Any) -> bool:

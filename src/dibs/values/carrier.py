@@ -23,6 +23,7 @@ from dibs.values.plain_json import Encode, write_plain
 from dibs.values.refusals import Misfit, Refusal, Unknown, Unsendable
 lazy from dibs.model.serialization.annotation_parts import has_fields, is_model, parts_of
 lazy from dibs.model.serialization.constraints import has_constraints
+lazy from dibs.model.serialization.records import origin_of
 lazy from dibs.values.classes import Classes
 lazy from dibs.values.comparison import Comparison
 lazy from dibs.values.conversion import Conversion
@@ -79,6 +80,10 @@ class Carrier:
     @LazyProperty
     def _classes(self) -> Classes:
         return Classes(self.hint, self._more)
+
+    def is_ambiguous(self, kind: type) -> bool:
+        """Tell whether only a fix tells this class from another one, as for a subclass."""
+        return self.has_records and (self.decoder is None or origin_of(kind) not in self._classes.named)
 
     def write(self, value: Any, *, may_be_unread: bool = False, for_any_reader: bool = False) -> Stored:
         """Return a value as it is stored, or raise `HasPlaceholder`.

@@ -7,7 +7,7 @@ of annotations: the values are already converted, and each one must arrive exact
 import enum
 from collections.abc import Callable, Container, Iterator, MappingView
 from contextlib import suppress
-from itertools import compress, count, starmap
+from itertools import count, starmap
 from operator import attrgetter, eq, is_, ne
 from typing import Any, NoReturn
 
@@ -21,16 +21,16 @@ from dibs.model.serialization.encrypted import ANNOTATE, Encrypted
 from dibs.model.serialization.records import OTHERS, Layout, layout_of, origin_of
 from dibs.values.classes import Classes, is_same_class, name_of
 from dibs.values.columns import Column, flatten, group, is_identical, is_uniform, take
+from dibs.values.hidden_fields import refuse_hidden, refuse_hidden_field
 from dibs.values.plain_json import Encode, write_plain
 from dibs.values.refusals import Refusal, Unsendable
 from dibs.values.restoring import Fix, Restorer, decode_as, read_place
 from dibs.values.standard_types import (
-    DATETIME,
     LEAVES,
     MAPPINGS,
     SEQUENCES,
     SURROGATES,
-    TIME,
+    TIMES,
     VIEWS,
     as_standard,
     is_same_kind,
@@ -42,6 +42,8 @@ lazy from dibs.model.flows import fix_placeholder
 
 _Compare = Callable[[Column, Column], Fix]
 _BUILT_IN = SCALARS | {list, tuple, dict, set, frozenset, bytes}
+#: A model keeps an object of a subclass of these in its field, such as a time of pendulum.
+_FIELD_TYPES = LEAVES.keys() - SCALARS
 _FIELDS_SET = attrgetter("__pydantic_fields_set__")
 
 
@@ -65,6 +67,7 @@ class Comparison:
         self.named: dict[str, tuple[Any, Any]] = {}
         #: How often a step has got data that the JSON lacks, and how often a placeholder was met.
         self._copies = self._placeholders = 0
+        self._is_in_model = False
         #: The `id` of each record that `_is_same` has met, and of its copy.
         self._seen: set[tuple[int, int]] | None = None
         #: The records whose fields are being compared, and their copies. A private attribute may lead back to them.
@@ -102,7 +105,7 @@ class Comparison:
     def _compare_alike(self, sent: Column, back: Column) -> Fix:
         """Compare values of one class with copies of one class."""
         kind: Any = type(sent[0])
-        if kind is DATETIME or kind is TIME:
+        if kind is TIMES["datetime"] or kind is TIMES["time"]:
             return self._by(list(map(zone_of, sent)), self._compare_times, sent, back)
         if kind in LEAVES or kind in SCALARS:
             return self._compare_leaves(sent, back)
@@ -223,6 +226,8 @@ class Comparison:
         return [["is", msgspec.Raw(data)], *self.find_fix(sent, back)]
 
     def _compare_records(self, layout: Layout, sent: Column, back: Column) -> Fix:
+        if layout.guarded and not layout.is_model and not (self._is_in_model or id(sent[0]) in self._decoded):
+            refuse_hidden(sent)  # msgspec has written it, without asking pydantic
         if is_same_class(layout.kind, type(back[0])):
             return self._compare_fields(layout, sent, back)
         if self._seen is not None or layout_of(type(back[0])) is not None:
@@ -274,16 +279,16 @@ class Comparison:
         return fix + self._compare_given(sent, list(map(_FIELDS_SET, back))) if layout.is_model else fix
 
     def _compare_field(self, layout: Layout, name: str, records: Column, back: Column) -> Fix:
-        sent, copies = layout.read(records, name), self._copies
-        fix = self.find_fix(sent, back)
+        sent, copies, outer = layout.read(records, name), self._copies, self._is_in_model
+        self._is_in_model = outer or layout.is_model
+        try:
+            fix = self.find_fix(sent, back)
+        finally:
+            self._is_in_model = outer
         if self._copies != copies and name in layout.guarded:
-            for record in compress(records, map(ne, sent, back)):
-                raise Unsendable(
-                    f"the field {layout.kind.__name__}.{name or 'model_extra'} is excluded from the JSON, or its "
-                    "serializer changes it. dibs does not store what a class hides. Give the field the value that "
-                    "its JSON has, and send any other separately",
-                    record,
-                )
+            for record, part, copy in zip(records, sent, back, strict=True):
+                if part is not None and part != copy:
+                    refuse_hidden_field(record, name)
         return fix
 
     def _compare_given(self, models: Column, back: Column) -> Fix:
@@ -344,7 +349,7 @@ class Comparison:
             return [["sealed", tokens]] if any(tokens) else []
         if kind.__module__ == "builtins" and kind.__name__ in VIEWS:
             return [*self.find_fix(list(map(list, sent)), back), [kind.__name__]]
-        if is_stand_in(first) or (other in kind.__mro__ and other in LEAVES and other not in SCALARS):
+        if is_stand_in(first) or (self._is_in_model and not _FIELD_TYPES.isdisjoint(kind.__mro__)):
             return self.find_fix(list(map(as_standard, sent)), back)
         if self._seen is None and (self._may_be_unread or self._classes.has(kind)):
             if other not in _BUILT_IN:
@@ -406,7 +411,9 @@ def _refuse_changed(value: Any) -> NoReturn:
             "model, with the text from get_secret_value(). Otherwise wrap that dict in dibs.Secret",
             value,
         )
-    raise Refusal(f"JSON does not restore this {type(value).__name__}. {advise_on_value(value)}", value)
+    standard = type(as_standard(value))
+    advice = advise_on_value(value) if standard is type(value) else f"Annotate it as {standard.__name__}"
+    raise Refusal(f"JSON does not restore this {type(value).__name__}. {advice}", value)
 
 
 def _refuse_unnamed(value: Any) -> NoReturn:

@@ -22,11 +22,12 @@ from dibs.model.serialization.records import OTHERS, Layout, layout_of
 from dibs.model.serialization.value_paths import walk
 from dibs.values.classes import is_same_class, name_of
 from dibs.values.columns import Column, flatten, is_identical, map_groups, unflatten
+from dibs.values.hidden_fields import refuse_hidden
 from dibs.values.lost_fields import refuse_lost
 from dibs.values.plain_json import write_plain
 from dibs.values.refusals import Misfit, Refusal, Unknown, Unsendable
 from dibs.values.restoring import ENDED, Foreign, refuse_foreign
-from dibs.values.shapes import Member, Shape
+from dibs.values.shapes import Member, Shape, required_keys
 from dibs.values.standard_types import LEAVES, MAPPINGS, SEQUENCES, as_standard, make_container, refill
 
 _BINARY = (bytes, bytearray)
@@ -168,9 +169,10 @@ class Conversion:
     def _conform_keyed(self, column: Column, member: Member) -> Column:
         kind, changed = member.kind, column
         declared = kind.__required_keys__ | kind.__optional_keys__
+        required = required_keys(kind)
         is_closed = "NoExtraItems" in repr(getattr(kind, "__extra_items__", "NoExtraItems"))
         for value in column:
-            for key in kind.__required_keys__.difference(value):
+            for key in required.difference(value):
                 raise Misfit(f"Object missing required field `{key}`", value)
         for key in set[Any]().union(*column):
             owners = [position for position, value in enumerate(column) if key in value]
@@ -331,6 +333,7 @@ def _as_dict(value: Any) -> Any:
         return refill(value, list(map(_as_dict, value))) if kind in SEQUENCES else tuple(map(_as_dict, value))
     if (layout := layout_of(kind)) is None:
         return value
+    refuse_hidden([value])
     written = codec.decode(write_plain(value))
     fields = {
         place: layout.read([value], name)[0] for name, place in layout.places.items() if name not in layout.guarded

@@ -21,7 +21,7 @@ from dibs.process.lazy_property import LazyProperty
 from dibs.values.classes import is_same_class
 from dibs.values.columns import Column
 from dibs.values.decoders import decoder_of, is_decodable, with_pydantic
-from dibs.values.standard_types import DATE, LEAVES, MAPPINGS, SEQUENCES
+from dibs.values.standard_types import LEAVES, MAPPINGS, SEQUENCES, TIMES
 
 _QUALIFIERS = (typing.Required, typing.NotRequired, typing.ReadOnly, typing.Final)
 #: The class to which a value is converted for an abstract annotation.
@@ -111,7 +111,7 @@ class Member:
         for family in (SEQUENCES, MAPPINGS, LEAVES):
             if self.concrete in family and (kind not in family or self.is_typed_dict):
                 return False
-        if self.kind in (*SCALARS, DATE) or is_numpy_scalar(kind):  # True is not an int, and a datetime not a date
+        if self.kind in (*SCALARS, TIMES["date"]) or is_numpy_scalar(kind):  # True is no int, and a datetime no date
             return False
         with suppress(TypeError):  # a protocol may refuse the question
             if issubclass(kind, origin_of(self.kind)):
@@ -187,6 +187,18 @@ def _members(hint: Any, metadata: tuple[Any, ...]) -> Iterator[tuple[Any, tuple[
         yield type(None) if hint is None else str if hint is typing.LiteralString else hint, metadata
 
 
+def required_keys(kind: Any) -> set[str]:
+    """Return those of a TypedDict. Its own attribute misses the qualifiers of annotations that are texts."""
+    required = set(kind.__required_keys__)
+    for key, hint in field_hints(kind).items():
+        inner = hint
+        while (origin := typing.get_origin(inner)) in (Annotated, typing.ReadOnly):
+            inner = typing.get_args(inner)[0]
+        if origin in (typing.Required, typing.NotRequired):
+            (required.add if origin is typing.Required else required.discard)(key)
+    return required
+
+
 def _fill(hint: Any, generic: Any, args: tuple[Any, ...]) -> Any:
     """Replace the type variables in an annotation with the arguments of a generic class or alias."""
     return fill_variables(hint, dict(zip(getattr(generic, "__parameters__", ()), args, strict=False)))
@@ -198,4 +210,5 @@ def fill_variables(hint: Any, given: dict[Any, Any]) -> Any:
         return given.get(hint, hint)
     of_model = getattr(hint, "__pydantic_generic_metadata__", {}).get("parameters", ())
     variables = of_model if isinstance(hint, type) else getattr(hint, "__parameters__", ())
-    return hint[tuple(given.get(each, each) for each in variables)] if given and variables else hint
+    generic: Any = hint
+    return generic[tuple(given.get(each, each) for each in variables)] if given and variables else hint

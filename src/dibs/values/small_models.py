@@ -10,10 +10,10 @@ from dibs.model.codec import ENCODER
 from dibs.model.serialization.records import layout_of
 from dibs.values.columns import is_identical
 from dibs.values.restoring import Fix
-from dibs.values.standard_types import DATE, DATETIME
+from dibs.values.standard_types import TIMES
 
 #: For these, `==` tells everything. It does not for 0.0 and -0.0, but JSON keeps both.
-_SIMPLE = frozenset((str, int, float, bool, bytes, uuid.UUID, DATE))
+_SIMPLE = frozenset((str, int, float, bool, bytes, uuid.UUID, TIMES["date"]))
 #: The most bytes of JSON for which this is faster.
 MOST_BYTES = 1500
 
@@ -59,7 +59,7 @@ def _compare(sent: Any, back: Any) -> Fix:
 
 
 def _compare_leaf(sent: Any, back: Any) -> Fix:
-    if type(sent) is DATETIME:
+    if type(sent) is TIMES["datetime"]:
         has_offset = sent.tzinfo is None or type(sent.tzinfo).__name__ in ("timezone", "TzInfo")
         is_same = has_offset and not sent.fold and sent == back and ENCODER.encode(sent) == ENCODER.encode(back)
     else:

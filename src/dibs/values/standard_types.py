@@ -36,17 +36,24 @@ def _base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def _own(kind: Any) -> Any:
-    """Return the class of the module `datetime`, also while freezegun has replaced it with a subclass."""
-    return next(base for base in kind.__mro__ if base.__module__ == "datetime")
-
-
-DATETIME, DATE, TIME = _own(dt.datetime), _own(dt.date), dt.time
+#: datetime, date and time by name. freezegun replaces the first two with subclasses in every variable of a module.
+TIMES: dict[str, Any] = {
+    name: next(base for base in getattr(dt, name).__mro__ if base.__module__ == "datetime")
+    for name in ("datetime", "date", "time")
+}
 _ADDRESSES = [getattr(ipaddress, f"IPv{n}{kind}") for n in "46" for kind in ("Address", "Network", "Interface")]
-_TEXTUAL = (complex, Decimal, Fraction, uuid.UUID, pathlib.PurePosixPath, pathlib.PureWindowsPath, *_ADDRESSES)
+_TEXTUAL: tuple[Any, ...] = (
+    complex,
+    Decimal,
+    Fraction,
+    uuid.UUID,
+    pathlib.PurePosixPath,
+    pathlib.PureWindowsPath,
+    *_ADDRESSES,
+)
 LEAVES: dict[Any, Leaf] = {
     **{kind: Leaf(kind.__name__, kind.__str__, kind) for kind in _TEXTUAL},
-    **{kind: Leaf(kind.__name__, kind.isoformat, kind.fromisoformat) for kind in (DATETIME, DATE, TIME)},
+    **{kind: Leaf(kind.__name__, kind.isoformat, kind.fromisoformat) for kind in TIMES.values()},
     type(pathlib.Path()): Leaf("Path", str, pathlib.Path),
     dt.timedelta: Leaf("timedelta", msgspec.to_builtins, partial(msgspec.convert, type=dt.timedelta)),
     bytes: Leaf("bytes", _base64, base64.b64decode),
@@ -70,6 +77,8 @@ VIEWS: dict[str, Callable[[Any], Any]] = {
     "dict_values": lambda items: dict(enumerate(items)).values(),
     "dict_items": lambda items: dict(items).items(),
 }
+#: The modules of Django's `SafeString`, and of the times in a test with freezegun.
+_OF_STAND_INS = ("django.utils.safestring", "freezegun.api")
 _FACTORIES = CONTAINERS | {kind.__name__: kind for kind in (int, float, str, bool, Decimal)}
 
 
@@ -114,8 +123,8 @@ def zone_of(moment: dt.datetime | dt.time) -> tuple[str | None, int]:
     if isinstance(zone, ZoneInfo) and zone.key:
         return zone.key, moment.fold
     if zone.utcoffset(None) is None:
-        name = type(zone).__name__
-        raise Refusal(f"a time zone of type {name} has no name. Convert it with .astimezone(ZoneInfo(...))", moment)
+        name = type(zone).__module__.partition(".")[0]
+        raise Refusal(f"its time zone is from {name}. Convert it with .astimezone(ZoneInfo(...))", moment)
     return None, 0
 
 
@@ -125,13 +134,11 @@ def with_zone(moment: Any, name: str | None, fold: int) -> Any:
 
 
 def is_stand_in(value: Any) -> bool:
-    """Tell whether a value always arrives as `as_standard` returns it: a NumPy scalar, or a lazy or safe text."""
-    return (
-        from_numpy(value) is not value or is_lazy_text(value) or type(value).__module__ == "django.utils.safestring"
-    )
+    """Tell whether a value always arrives as `as_standard` returns it, as a NumPy scalar or a lazy text does."""
+    return from_numpy(value) is not value or is_lazy_text(value) or type(value).__module__ in _OF_STAND_INS
 
 
-def as_standard(value: Any) -> Any:
+def as_standard(value: Any) -> Any:  # noqa: PLR0911 -- one case per kind of base
     """Return an object of a subclass, a view or a stand-in as the standard type. Other values are unchanged."""
     kind = type(value)
     base: Any = next((each for each in kind.__mro__ if each in _BASES), None)
@@ -141,15 +148,19 @@ def as_standard(value: Any) -> Any:
         raise Refusal(advice.removesuffix("."), value)
     if (builtin := from_numpy(value)) is not value:
         return builtin
-    if base is DATETIME:
-        if (moment := DATETIME.combine(value, DATETIME.timetz(value))) != value:
+    if base is TIMES["datetime"]:
+        if (moment := base.combine(value, base.timetz(value))) != value:
             raise Refusal(f"this {kind.__name__} is more exact than a datetime. Round it to microseconds", value)
         return moment
-    if base is TIME:
-        return DATETIME.combine(DATE.min, value).timetz()
+    if base is TIMES["time"]:
+        return TIMES["datetime"].combine(dt.date.min, value).timetz()
     if base in SEQUENCES or base in MAPPINGS:
         return make_container(base, dict(value.items()) if base in MAPPINGS else value, option_of(value))
-    if base in LEAVES and base is not dt.timedelta:
+    if base is dt.timedelta:
+        if (duration := base.__pos__(value)) != value:
+            raise Refusal(f"this {kind.__name__} is more exact than a timedelta. Round it to microseconds", value)
+        return duration
+    if base in LEAVES:
         return LEAVES[base].read(LEAVES[base].write(value))
     if kind is memoryview:
         return bytes(value)

@@ -51,8 +51,9 @@ class Encrypted:
         return secret
 
     def _with(self, hint: Any, fix: str) -> Self:
+        """Return the secret as a reader with this annotation has it."""
         secret = self._of(self._token, hint)
-        secret._fix, secret._own_classes = fix, self._own_classes  # noqa: SLF001 -- of this class
+        secret._fix, secret._own_classes = fix, self._own_classes and ()  # noqa: SLF001 -- of this class
         return secret
 
     def _restore(self) -> tuple[Any, str]:

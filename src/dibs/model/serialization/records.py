@@ -130,7 +130,7 @@ class Layout:
                 raise TypeError(f"{kind.__name__} needs the field {name!r}")
             fields[name] = default.make(fields)
         state = {name: fields[name] for name in self.defaults}
-        if issubclass(kind, tuple):
+        if tuple in kind.__mro__:
             return kind._make(state.values())
         record = kind(**state) if issubclass(kind, msgspec.Struct) else kind.__new__(kind)
         if self.is_model:
@@ -180,7 +180,7 @@ def _find_defaults(kind: Any) -> dict[str, _Default | None]:
         defaults = (msgspec.NODEFAULT,) * len(kind.__struct_fields__) + kind.__struct_defaults__
         pairs = zip(kind.__struct_fields__, defaults[len(kind.__struct_defaults__) :], strict=True)
         return {name: _default(each, msgspec.NODEFAULT, _factory_in(each)) for name, each in pairs}
-    if issubclass(kind, tuple):
+    if tuple in kind.__mro__:
         return {name: _default(kind._field_defaults.get(name, UNSET), UNSET, None) for name in kind._fields}
     if hasattr(kind, "__attrs_attrs__"):
         none = sys.modules["attr"].NOTHING
