@@ -4,6 +4,7 @@ import signal
 from contextlib import closing
 
 import pytest
+from msgspec.structs import replace
 
 from dibs import BrokerError, Dibs, Limit
 from dibs.brokers.rabbitmq.gate.protocol import PROTOCOL
@@ -55,7 +56,10 @@ class Stage:
         return (self.folder / "runs").read_text().splitlines()
 
     def enqueue(self, name, **options):
-        return self._work.using(id=name, **options).enqueue(name)
+        """Enqueue a job whose body every release can read."""
+        call = self._work.using(id=name, **options).prepare(name)
+        message = replace(call.message, body=b'{"args":["%b"]}' % name.encode())
+        return self.app.enqueue_many([replace(call, message=message)])[0]
 
     def close(self):
         self.app.close()

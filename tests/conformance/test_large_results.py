@@ -205,5 +205,6 @@ def test_a_needed_result_that_finds_no_room_on_the_disk_is_a_dead_letter(caplog)
     kinds = [{"keep": 0}, {"keep": 0, "headers": {NEEDED: True}}, {}]
     held = [Delivery(message=message("a", **fields), receipt=1) for fields in kinds]
 
-    assert [type(without_result(each, Done(b"1"))) for each in held] == [Done, Dead, Dead]
+    assert [type(without_result(each, Done(b"1" * 5000))) for each in held] == [Done, Dead, Dead]
+    assert without_result(held[2], Done(b"1")) == Done(b"1")
     assert f"job set aside reason=failed job={held[1].message.id}" in caplog.text

@@ -21,7 +21,7 @@ def test_interleaved_jobs_keep_their_tenants_and_crashes_and_time_limits_are_rep
     name = f"{socket.gethostname()}:{worker.pid}"
 
     jobs = [meet.using(headers={"tenant": tenant}).enqueue() for tenant in "ab"]
-    assert [each.result(timeout=60) for each in jobs] == [["a", name], ["b", name]]
+    assert [each.result(timeout=60) for each in jobs] == [("a", name), ("b", name)]
     stage.app.broker.send([job("default", b'{"args": [false]}', id="killer", **LAST_CHANCE)])
     stage.wait_for("dead", 1)
     hang.using(id="slow", timeout=0.05, tags={"order": 8}).enqueue()

@@ -134,6 +134,8 @@ def _with_exact_decimals(task: AnyTask, args: list[Any], kwargs: dict[str, Any])
 
     try:
         restored_args, restored_kwargs = restore([args, kwargs], None)
+        if task.signature._needs_key:  # noqa: SLF001 -- a plain value for a `Secret` is refused, not decoded
+            task.signature.encode(restored_args, restored_kwargs)
         try:
             decoded = task.signature.decode(json.dumps({"args": restored_args, "kwargs": restored_kwargs}).encode())
         except BadArguments, Unreadable:  # the enqueue says why

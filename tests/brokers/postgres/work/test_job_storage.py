@@ -32,7 +32,7 @@ def test_nul_and_lone_surrogates_never_make_a_job_unstorable(new_clerk):
 
     clerk.broker.send([sent, *messages(content_type=ODD)])
     first, other = clerk.claim(2)
-    clerk.settle([other], Done(b"\0", ODD, run))
+    clerk.settle([other], Done(b"\xff\0", ODD, run))
     clerk.settle([first], RetryIn(0, msgspec.structs.replace(sent, error=ODD), run))
     (second,) = clerk.claim()
     clerk.settle([second], Dead("failed", ODD, run=run))
@@ -41,7 +41,7 @@ def test_nul_and_lone_surrogates_never_make_a_job_unstorable(new_clerk):
     dead, done = clerk.broker.ledger.job(sent.id), clerk.broker.ledger.job(other.message.id)
     assert (dead.status, dead.log, dead.tags) == ("dead", ["\0"], {"t": "\0é"})
     assert [each.error for each in dead.runs] == [ESCAPED, ESCAPED]
-    assert (done.result, done.note) == (b"\0", ESCAPED)
+    assert (done.result, done.note) == (b"\xff", ESCAPED)
 
 
 def test_times_are_stored_by_the_clock_of_the_server_and_come_back_by_that_of_the_worker(postgres_world, new_clerk):

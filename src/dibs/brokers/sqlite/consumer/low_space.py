@@ -137,7 +137,7 @@ def shorten(outcome: Outcome) -> Outcome:
 
 def without_result(delivery: Delivery, outcome: Outcome) -> Outcome:
     """Return the outcome with a note in place of its result, or a death if that is needed."""
-    if not isinstance(outcome, Done) or outcome.result is None:
+    if not isinstance(outcome, Done) or len(outcome.result or b"") <= _ERROR_LENGTH:  # either would be larger
         return outcome
     if is_result_needed(delivery.message):
         dead = bury_result(f"{_NO_RESULT}.", outcome.run)
