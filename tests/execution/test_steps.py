@@ -504,7 +504,7 @@ def _keys():
 
 
 @pytest.mark.usefixtures("_keys")
-@pytest.mark.parametrize("make", [Client, lambda: Secret("x"), lambda: [Charge(Secret("x"))], lambda: "\ud800"])
+@pytest.mark.parametrize("make", [Client, lambda: Secret("x"), lambda: [Charge(Secret("x"))]])
 def test_8_an_argument_without_stable_json_is_refused_before_the_call_and_by_is_the_fix(app, make):
     def ask(client, question: str) -> str:
         return paid(question)

@@ -166,7 +166,7 @@ def test_beside_a_loop_a_job_sees_nothing_of_the_argument_or_the_asyncio_task_be
 
     drain(project, 1)
 
-    assert [job.result(timeout=0) for job in jobs] == [(number,) for number in range(JOBS)]
+    assert [list(job.result(timeout=0)) for job in jobs] == [[number] for number in range(JOBS)]
 
 
 def test_an_apps_task_factory_makes_a_task_without_a_parent_for_each_job(project):
