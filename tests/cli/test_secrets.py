@@ -36,6 +36,9 @@ class Login:
 def echo(password: Secret[str]) -> Secret[str]:
     return Secret(password.value)
 
+@app.task(name="upload")
+def upload(data: bytes, password: Secret[str]) -> None: ...
+
 @app.task(name="troubled", retries=1)
 def troubled(login: Login, *, saved: Checkpoint[Secret[str] | None] = Checkpoint(None)) -> Secret[str]:
     if saved.value is None:
@@ -232,6 +235,17 @@ def test_a_command_enqueues_a_token_and_no_search_matches_it(shell, deploy):
     assert job_id.strip() in shell.ok("jobs", "--json").out
     for pattern in (WORD, "*", '{"dibs-secret*'):
         assert job_id.strip() not in shell.ok("jobs", f"password={pattern}", "--json").out
+
+
+def test_the_command_takes_bytes_beside_a_secret(shell, deploy):
+    with closing(deploy(f"sqlite:///{shell.directory}/queue.db")):
+        secret = json.dumps({"dibs-secret": Secret(WORD).token})
+
+    job_id = shell.ok("enqueue", "vault:app.upload", '"aGk="', secret, DIBS_SECRET_KEYS=OLD).out.strip()
+    refusal = shell.refused("enqueue", "vault:app.upload", '"aGk="', json.dumps(WORD), DIBS_SECRET_KEYS=OLD)
+
+    assert '"aGk="' in shell.ok("job", job_id).out
+    assert ("got a plain value" in refusal, WORD in refusal) == (True, False)
 
 
 def test_the_doctor_prints_the_ids_of_the_keys(shell, deploy):

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import logging
 import os
 from decimal import Decimal
 from itertools import cycle
@@ -134,12 +135,14 @@ def _with_exact_decimals(task: AnyTask, args: list[Any], kwargs: dict[str, Any])
 
     try:
         restored_args, restored_kwargs = restore([args, kwargs], None)
-        if task.signature._needs_key:  # noqa: SLF001 -- a plain value for a `Secret` is refused, not decoded
-            task.signature.encode(restored_args, restored_kwargs)
+        producer = logging.getLogger("dibs.producer")  # it would say that a plain `Secret` is stored
+        producer.disabled = task.signature._needs_key  # noqa: SLF001 -- not public
         try:
             decoded = task.signature.decode(json.dumps({"args": restored_args, "kwargs": restored_kwargs}).encode())
         except BadArguments, Unreadable:  # the enqueue says why
             return restored_args, restored_kwargs
+        finally:
+            producer.disabled = False
         read = msgspec.to_builtins(decoded, builtin_types=(Decimal, bytes, bytearray), enc_hook=fields)
         return restore([args, kwargs], read)
     except RecursionError:
