@@ -217,6 +217,36 @@ def test_a_step_returns_the_class_that_it_takes(twice, make, by):
     assert seen == ["paid", weather(degrees=21), weather(degrees=21)]
 
 
+@pytest.mark.parametrize("cached", [1, object()], ids=["a number", "a client"])
+def test_a_cached_property_of_an_argument_neither_ends_a_job_nor_repeats_a_step(twice, cached):
+    class Order(pydantic.BaseModel):
+        id: int
+
+        @functools.cached_property
+        def extra(self):
+            return cached
+
+    check, charge = paid(calls := [], lambda order: int(bool(order.extra)), "check"), paid(calls, lambda order: 2)
+
+    def work():
+        return [check(order := Order(id=7)), charge(order)]
+
+    assert (twice(work, work), calls) == (Done(b"[1,2]"), ["check", "ask"])
+
+
+@pytest.mark.parametrize("make", CLASSES.values(), ids=CLASSES)
+def test_two_classes_without_fields_are_two_calls(app, twice, make):
+    start, stop = make("Start", []), make("Stop", [])
+    switch = paid([], lambda command: type(command).__name__, result=str)
+
+    def send(command: start | stop): ...
+
+    unique = app.task(name="send", queue="other", unique=True)(send)
+
+    assert twice(lambda: switch(start()), lambda: switch(stop())) == Done(b'"Stop"')
+    assert unique.enqueue(start()).id != unique.enqueue(stop()).id
+
+
 def test_a_set_in_a_frozendict_gives_a_step_one_identity():
     def search(query) -> None: ...
 

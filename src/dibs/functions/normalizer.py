@@ -1,17 +1,17 @@
 """Gives equal values one JSON form, in every process and every version of dibs, so that they can be keys."""
 
-import dataclasses
 import math
 import re
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
 from dibs.errors import BadArguments
 from dibs.model import codec
+lazy from dibs.model.serialization.records import layout_of
 lazy from dibs.model.serialization.value_paths import walk
 
 _SURROGATE = re.compile("[\ud800-\udfff]")
@@ -67,15 +67,10 @@ class Normalizer:
 
 def _fields(value: Any) -> dict[str, Any] | None:
     """Return the fields of a Struct, a dataclass, an attrs class or a pydantic model."""
-    if isinstance(value, type):
+    kind: Any = type(value)
+    if (layout := layout_of(kind)) is None:
         return None
-    if isinstance(value, msgspec.Struct):
-        config = value.__struct_config__
-        return msgspec.structs.asdict(value) | ({config.tag_field: config.tag} if config.tag_field else {})
-    if (
-        fields := dataclasses.fields(value)
-        if dataclasses.is_dataclass(value)
-        else getattr(value, "__attrs_attrs__", ())
-    ):
-        return {field.name: getattr(value, field.name, msgspec.UNSET) for field in fields}
-    return dict(cast("Any", value)) if hasattr(type(value), "model_fields") else None
+    fields = {name: layout.read([value], name)[0] for name in layout.defaults}
+    if layout.tag is not None:
+        fields[kind.__struct_config__.tag_field] = layout.tag
+    return fields | (value.model_extra or {}) if layout.is_model else fields
