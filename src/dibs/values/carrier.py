@@ -7,6 +7,7 @@ import enum
 import typing
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -20,7 +21,7 @@ from dibs.model.stored_values import CHECKED, Fixes, read_fixes
 from dibs.process.lazy_property import LazyProperty
 from dibs.values.columns import Column, is_identical
 from dibs.values.plain_json import Encode, write_plain
-from dibs.values.refusals import Misfit, Refusal, Unknown, Unsendable
+from dibs.values.refusals import Misfit, Refusal, Unknown, Unsendable, refusing
 lazy from dibs.model.serialization.annotation_parts import has_fields, is_model, parts_of
 lazy from dibs.model.serialization.constraints import has_constraints
 lazy from dibs.model.serialization.records import origin_of
@@ -107,21 +108,15 @@ class Carrier:
         is_small = is_direct and len(data) <= MOST_BYTES and not (for_any_reader or self._has_constraints)
         if is_small and (unset := find_unset(value, back)) is not None:
             return data, ENCODER.encode({"typed": unset}) if unset else CHECKED
-        try:
-            conversion = Conversion(msgspec.json.Decoder.decode)
+        with refusing(Unsendable):
+            conversion = Conversion()
             wanted = [value] if is_direct else conversion.conform([value], self.shape)
             typed = untyped = None
+            compare = partial(Comparison, self._classes, ENCODER.encode, may_be_unread=may_be_unread)
             if back is not _FAILED and not conversion.has_subclass:  # a fix would have to repeat such an object
-                comparison = Comparison(
-                    self._classes, ENCODER.encode, conversion.decoded, may_be_unread=may_be_unread
-                )
-                typed = comparison.find_fix(wanted, [back])
+                typed = compare(conversion.decoded).find_fix(wanted, [back])
             if typed is None or (for_any_reader and not self.is_loose):
-                untyped = self._describe(wanted, data, ENCODER.encode, may_be_unread=may_be_unread)
-        except Refusal:
-            raise
-        except Exception as error:  # the code of a class runs here, and may raise anything
-            raise Unsendable(one_line(error)) from error
+                untyped = compare().find_fix(wanted, [codec.decode(data)])
         if self.has_secrets and not may_be_unread:
             _check_secrets(wanted)
         return data, self._encode_fixes(typed, untyped)
@@ -131,36 +126,29 @@ class Carrier:
             typed, untyped = None, typed
         if not (typed or untyped) and (typed is not None or self.decoder is None):
             return CHECKED if self.has_records else b""
-        if untyped is None or typed is None:
-            return ENCODER.encode({"typed": typed} if untyped is None else {"untyped": untyped})
-        return ENCODER.encode({"typed": typed, "untyped": untyped})
+        return ENCODER.encode({key: fix for key, fix in (("typed", typed), ("untyped", untyped)) if fix is not None})
 
     def write_untyped(
         self, value: Any, encode: Encode = ENCODER.encode, *, is_checked: bool, may_be_unread: bool
     ) -> Stored:
         """Do as `write` for a value that the annotation cannot decode: one with placeholders, or one that misfits."""
         data = write_plain(value, encode, self.hint)
-        try:
+        with refusing(Unsendable):
             wanted = self._conform_around(value) if is_checked else [value]
-            fix = self._describe(wanted, data, encode, may_be_unread=may_be_unread)
-        except Refusal:
-            raise
-        except Exception as error:  # the code of a class runs here, and may raise anything
-            raise Unsendable(one_line(error)) from error
+            fix = Comparison(self._classes, encode, may_be_unread=may_be_unread).find_fix(
+                wanted, [codec.decode(data)]
+            )
         if self.has_secrets and not may_be_unread:
             _check_secrets(wanted)
         return data, ENCODER.encode({"untyped": fix})
 
     def _conform_around(self, value: Any) -> Column:
         try:
-            return Conversion(msgspec.json.Decoder.decode).conform([value], self.shape)
+            return Conversion().conform([value], self.shape)
         except HasPlaceholder:  # only the whole JSON can be converted, so the reader does that
             if self.has_secrets:
                 raise Misfit(WRAP) from None
             return [value]
-
-    def _describe(self, column: Column, data: bytes, encode: Encode, *, may_be_unread: bool) -> Fix:
-        return Comparison(self._classes, encode, may_be_unread=may_be_unread).find_fix(column, [codec.decode(data)])
 
     def read(self, data: bytes | msgspec.Raw, fixes: bytes) -> Any:
         """Return a stored value. Without fixes, it may be from an earlier release or from another program."""
@@ -205,15 +193,10 @@ class Carrier:
 
     def read_as_it_is(self, data: bytes | msgspec.Raw, fixes: bytes) -> Any:
         """Return a stored value whatever the annotation says. An object whose class is unknown becomes a dict."""
-        try:
+        with refusing(Misfit):
             value, fix = codec.decode(data), read_fixes(fixes).untyped if fixes else None
-            return (
-                Restorer(self._classes.find, is_lenient=True).apply([value], codec.decode(fix))[0] if fix else value
-            )
-        except Refusal:
-            raise
-        except Exception as error:  # the code of a class runs here, and may raise anything
-            raise Misfit(one_line(error)) from error
+            restorer = Restorer(self._classes.find, is_lenient=True)
+            return restorer.apply([value], codec.decode(fix))[0] if fix else value
 
     def _writes(self, value: Any, data: bytes | msgspec.Raw) -> bool:
         """Tell whether a decoded value has all of its JSON. This is much faster than the search for a lost key."""

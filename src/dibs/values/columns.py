@@ -2,8 +2,9 @@
 
 import marshal
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Iterable, Sequence
-from itertools import chain, islice
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from itertools import chain, islice, repeat
+from operator import methodcaller
 from typing import Any
 
 Column = list[Any]
@@ -59,7 +60,11 @@ def flatten(containers: Iterable[Iterable[Any]]) -> Column:
     return list(chain.from_iterable(containers))
 
 
-def unflatten(items: Column, containers: Column) -> list[Column]:
+def values_in(mappings: Column) -> Column:
+    """Return the values of all mappings."""
+    return flatten(map(methodcaller("values"), mappings))
+
+
+def unflatten(items: Iterable[Any], containers: Column) -> Iterator[Column]:
     """Return a list of items for each container, with its length."""
-    remaining = iter(items)
-    return [list(islice(remaining, len(container))) for container in containers]
+    return map(list, map(islice, repeat(iter(items)), map(len, containers)))

@@ -20,7 +20,7 @@ from dibs.model.serialization.conversions import advise_on_value
 from dibs.model.serialization.encrypted import ANNOTATE, Encrypted
 from dibs.model.serialization.records import OTHERS, Layout, layout_of, origin_of
 from dibs.values.classes import Classes, is_same_class, name_of
-from dibs.values.columns import Column, flatten, group, is_identical, is_uniform, take
+from dibs.values.columns import Column, flatten, group, is_identical, is_uniform, take, values_in
 from dibs.values.hidden_fields import refuse_hidden, refuse_hidden_field
 from dibs.values.plain_json import Encode, write_plain
 from dibs.values.refusals import Refusal, Unsendable
@@ -210,8 +210,7 @@ class Comparison:
             pairs = zip(sent, back, strict=True)  # pydantic gives a TypedDict the order of its class
             sent = [{key: own[key] for key in copy} if own.keys() == copy.keys() else own for own, copy in pairs]
             keys = flatten(sent)
-        of_keys = self.find_fix(keys, other_keys)
-        of_values = self.find_fix(flatten(each.values() for each in sent), flatten(each.values() for each in back))
+        of_keys, of_values = self.find_fix(keys, other_keys), self.find_fix(values_in(sent), values_in(back))
         return [["entries", of_keys, of_values]] if of_keys or of_values else []
 
     def _copy(self, sent: Column) -> Fix:

@@ -21,7 +21,7 @@ from dibs.model.serialization.pydantic_values import describe_invalid
 from dibs.model.serialization.records import OTHERS, Layout, layout_of
 from dibs.model.serialization.value_paths import walk
 from dibs.values.classes import is_same_class, name_of
-from dibs.values.columns import Column, flatten, is_identical, map_groups, unflatten
+from dibs.values.columns import Column, flatten, is_identical, map_groups, unflatten, values_in
 from dibs.values.hidden_fields import refuse_hidden
 from dibs.values.lost_fields import refuse_lost
 from dibs.values.plain_json import write_plain
@@ -42,7 +42,7 @@ class Conversion:
         is_json: the value is another program's JSON, in which a text may stand for bytes.
     """
 
-    def __init__(self, decode: Callable[[msgspec.json.Decoder[Any], bytes], Any], *, is_json: bool = False) -> None:
+    def __init__(self, decode: Callable[..., Any] = msgspec.json.Decoder.decode, *, is_json: bool = False) -> None:
         self._decode = decode
         self._is_json = is_json
         #: The `id` of each record that was decoded from plain JSON, as its reader will decode it.
@@ -142,11 +142,11 @@ class Conversion:
         return column if new is items else list(map(refill, column, unflatten(new, column)))
 
     def _conform_entries(self, column: Column, member: Member) -> Column:
-        keys, values = flatten(column), flatten(each.values() for each in column)
+        keys, values = flatten(column), values_in(column)
         new_keys, new_values = self._conform_keys(keys, member.part(0)), self.conform(values, member.part(1))
         if new_keys is keys and new_values is values:
             return column
-        contents = list(map(dict, unflatten(list(zip(new_keys, new_values, strict=True)), column)))
+        contents = list(map(dict, unflatten(zip(new_keys, new_values, strict=True), column)))
         for old in (old for old, new in zip(column, contents, strict=True) if len(old) != len(new)):
             raise Misfit("two of its keys would become the same", old)
         return list(map(refill, column, contents))

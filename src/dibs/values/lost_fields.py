@@ -6,7 +6,7 @@ from typing import Any
 
 from dibs.model.codec import SCALARS
 from dibs.model.serialization.records import OTHERS, Layout, layout_of
-from dibs.values.columns import Column, flatten, group, is_uniform, take
+from dibs.values.columns import Column, flatten, group, is_uniform, take, values_in
 from dibs.values.refusals import Unknown
 
 
@@ -34,7 +34,7 @@ def refuse_lost(given: Column, values: Column) -> None:
 
 def _check_dicts(given: Column, values: Column) -> None:
     if flatten(given) == flatten(values):
-        refuse_lost(flatten(map(dict.values, given)), flatten(value.values() for value in values))
+        refuse_lost(values_in(given), values_in(values))
         return
     for entries, value in zip(given, values, strict=True):
         if len(entries) > len(value):

@@ -1,6 +1,10 @@
 """Why a value cannot arrive as it was sent. No text shows a value. `dibs.functions.places` adds where it stands."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
+
+from dibs.model.codec import one_line
 
 
 class Refusal(Exception):
@@ -22,3 +26,14 @@ class Misfit(Refusal):
 
 class Unknown(Misfit):
     """A part has a field or a class that this process lacks."""
+
+
+@contextmanager
+def refusing(kind: type[Refusal]) -> Iterator[None]:
+    """Turn any error into this refusal. The code of a class runs inside, and may raise anything."""
+    try:
+        yield
+    except Refusal:
+        raise
+    except Exception as error:
+        raise kind(one_line(error)) from error

@@ -24,7 +24,7 @@ from msgspec import UNSET
 from dibs.model.codec import ENCODER
 from dibs.model.serialization.records import OTHERS, layout_of
 from dibs.model.serialization.value_paths import walk
-from dibs.values.columns import Column, flatten, put, take, unflatten
+from dibs.values.columns import Column, flatten, put, take, unflatten, values_in
 from dibs.values.decoders import decoder_of
 from dibs.values.refusals import Misfit, Unknown
 from dibs.values.standard_types import (
@@ -91,9 +91,8 @@ class Restorer:
             case ["items", fix] if SEQUENCES.issuperset(map(type, column)):
                 return list(map(refill, column, unflatten(self.apply(flatten(column), fix), column)))
             case ["entries", of_keys, of_values] if MAPPINGS.issuperset(map(type, column)):
-                keys, values = flatten(column), flatten(each.values() for each in column)
-                entries = list(zip(self.apply(keys, of_keys), self.apply(values, of_values), strict=True))
-                return list(map(refill, column, map(dict, unflatten(entries, column))))
+                keys, values = self.apply(flatten(column), of_keys), self.apply(values_in(column), of_values)
+                return list(map(refill, column, map(dict, unflatten(zip(keys, values, strict=True), column))))
             case ["field", name, fix] if layout := layout_of(type(column[0])):
                 if name not in layout.defaults and name != OTHERS:
                     raise Unknown(f"{layout.kind.__name__} has no field {name!r:.60}")

@@ -18,7 +18,7 @@ lazy from pydantic import TypeAdapter
 from dibs.model.serialization.conversions import refuse_value
 from dibs.model.serialization.encrypted import is_secret
 from dibs.model.values import Value
-lazy from dibs.model.serialization.annotation_parts import is_model
+lazy from dibs.model.serialization.annotation_parts import has_fields, is_model
 
 #: The keys of a core schema that show a `Json` or `Iterable` field, NaN as invalid JSON, or a computed field.
 _TELLING = ("type", "ser_json_inf_nan", "extra_fields_behavior")
@@ -142,15 +142,11 @@ def _has_one_form(kind: Any) -> bool:
     return found.isdisjoint(("json", "generator", "constants")) and not {"computed-field", "forbid"} <= found
 
 
-def _has_fields(value: Any) -> bool:
-    return hasattr(type(value), "model_fields") or hasattr(type(value), "__dataclass_fields__")
-
-
 def _as_input(value: Any, data: Any) -> Any:
     """Return the `data` of a value with the keys that validation reads."""
     if getattr(type(value), "__pydantic_root_model__", False):
         return _as_input(value.root, data)
-    if isinstance(data, dict) and _has_fields(value):
+    if isinstance(data, dict) and has_fields(type(value)):
         written: dict[str, Any] = {}
         for name, item in data.items():
             *parents, key = _input_path(type(value), name)
