@@ -22,6 +22,8 @@ from dibs.values.refusals import Refusal
 T_co = TypeVar("T_co", covariant=True)
 #: The fixes of a new secret whose value is plain JSON. Other programs read its token, so they are not stored.
 _AS_SENT = b'{"untyped":[]}'
+#: Without fixes, the annotation `float` would round a larger integer.
+_EXACT = 2**53
 #: The parts of an error that come from the annotation: what it expects, and where. The rest may show the value.
 _HARMLESS = re.compile(r"^Expected `[^`]*`(, got `[^`]*`)?|^Object missing required field `\w+`|(?<= )at `\$[^`]*`$")
 
@@ -142,6 +144,8 @@ def _encrypt(value: Any) -> tuple[str, str, tuple[type, ...]] | Exception:
         path = find_path("value", value, part, hides_keys=True) or "value"
         advice = " Encrypt a dict with its get_secret_value()." if hasattr(part, "get_secret_value") else ""
         return BadArguments(f"Secret(...): the {type(part).__name__} at {path} cannot be sent.{advice}")
+    if not fixes and any(type(part) is int and abs(part) > _EXACT for part in walk(value, skips=frozenset([str]))):
+        fixes = _AS_SENT
     classes = tuple({type(part): None for part in walk(value)}) if fixes else ()
     return key.encrypt(data), key.encrypt(fixes) if fixes else "", classes
 

@@ -5,7 +5,7 @@ import datetime as dt
 import os
 import sys
 import uuid
-from collections import Counter, OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from ipaddress import IPv4Address, IPv6Address
@@ -36,6 +36,7 @@ CARRIED = {
     "a zone": (dt.datetime, ROME),
     "a tuple for Sequence": (Sequence[dt.date], (DAY,)),
     "a defaultdict": (dict[str, list[int]], defaultdict(list, a=[1])),
+    "a bounded deque": (deque[int], deque([1], 3)),
     "an OrderedDict": (dict[str, int], OrderedDict(b=1, a=2)),
     "a path or a text": (list[str | Path], ["./a/", Path("a")]),
     "a path for PathLike": (os.PathLike[str], Path("a")),
@@ -67,6 +68,9 @@ CARRIED = {
     "parsed JSON": holding(pydantic.Json[dict[str, int]], '{"a": 1}'),
     "infinity in a model": holding(float, float("inf")),
     "a loose field of a model": holding(dict[str, Any], {"a": b"ab", "b": {1: (2,)}, "c": ROME}),
+    "a zone in a model": holding(dt.datetime, ROME),
+    "a repeated hour in a model": holding(dt.datetime, NOON.replace(tzinfo=None, fold=1)),
+    "an int that no float equals": (list[float], [2**53 + 1]),
     "binary bytes": holding(bytes, ZIP),
     "binary keys": holding(dict[bytes, int], {ZIP: 1}),
     "bytes in a union": holding(list[str | bytes], [ZIP, "a"], ser_json_bytes="base64", val_json_bytes="base64"),
