@@ -2,6 +2,7 @@
 
 import dataclasses
 import functools
+import typing
 from contextlib import closing
 
 import msgspec
@@ -89,6 +90,15 @@ def test_a_worker_that_lacks_a_field_passes_the_job_on(app, make, amount, old_fi
     outcome = in_worker(app, call.message)
 
     assert (type(outcome), outcome.message.attempt) == (RetryIn, 1)
+
+
+def test_a_worker_that_lacks_a_key_of_a_typed_dict_passes_the_job_on(app):
+    new, old = (typing.TypedDict("Payment", dict.fromkeys(keys, str)) for keys in (["amount", "unit"], ["amount"]))
+    call = deploy(app, lambda payment: None, payment=new).prepare({"amount": "5", "unit": "JPY"})
+
+    deploy(app, lambda payment: None, payment=old)
+
+    assert isinstance(in_worker(app, call.message), RetryIn)
 
 
 def test_a_body_from_an_earlier_release_or_from_sql_may_have_an_unknown_field(app):

@@ -60,6 +60,13 @@ def test_an_argument_a_step_an_item_and_a_result_arrive_and_are_shown_as_plain_j
     assert json.loads(event.partition(b"data: ")[2])["items"] == [PLAIN]
 
 
+def test_a_result_is_read_later_by_its_id(mill):
+    job = mill.app.task(name="odd")(lambda: ODD).enqueue()
+    mill.drain("done", job)
+
+    assert repr(mill.app.job(job.id).result(TIMEOUT)) == repr(ODD)
+
+
 def test_a_checkpoint_arrives_in_a_later_run(mill):
     @mill.app.task(name="work")
     def work(*, saved: Checkpoint[dict] = Checkpoint({})) -> str:
