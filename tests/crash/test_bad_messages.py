@@ -37,6 +37,7 @@ _TROUBLE = (
     "can't be stored",
     "refuses",
 )
+_HAS_RUN = "The result cannot be stored"
 _RUNS = int(os.environ.get("DIBS_FUZZ_RUNS", "1"))
 _PROFILE = settings(
     max_examples=800 * _RUNS,
@@ -95,7 +96,7 @@ class Scene:
     def wait(self) -> None:
         """Wait until every message that was stored is run or dead."""
         try:
-            until(lambda: self._count() >= self.sent.total() or not is_alive(self.worker.pid), within=120)
+            until(lambda: self._is_over() or not is_alive(self.worker.pid), within=120)
         finally:
             missing = self.sent - self._over()
             assert not missing, [self._bodies[key] for key in missing]
@@ -110,16 +111,17 @@ class Scene:
         log = re.sub(r"(job (?:will be tried again|set aside) .*)(?:\n .*)+", r"\1", self.worker.log)
         assert [line for line in log.splitlines() if any(sign in line for sign in _TROUBLE)] == []
 
-    def _count(self) -> int:
+    def _is_over(self) -> bool:
         time.sleep(0.1)  # counting takes CPU from the worker
         dead = sum(info.dead for info in self.broker.queues(QUEUES))
-        return len(events(self._log, "ran")) + dead
+        return len(events(self._log, "ran")) + dead >= self.sent.total() and self.sent <= self._over()
 
     def _over(self) -> Counter[str]:
-        """Return how often each body was run or is among the dead."""
+        """Return how often each body was run or is among the dead. One whose result cannot be stored has run."""
         found = Counter(event.key for event in events(self._log, "ran"))
         for queue in QUEUES:
-            found.update(digest(letter.message.body) for letter in self.broker.dead(queue, limit=100_000))
+            letters = self.broker.dead(queue, limit=100_000)
+            found.update(digest(each.message.body) for each in letters if _HAS_RUN not in (each.error or ""))
         return found
 
 
