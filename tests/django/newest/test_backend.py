@@ -135,11 +135,11 @@ def test_discarded_arguments_do_not_look_like_a_call_without_any(configure):
 
 
 def test_a_return_value_is_never_silently_lost(app):
-    wrong, large = finish(tasks.give.enqueue("date")), finish(tasks.give.enqueue("large"))
+    wrong, large, huge = (finish(tasks.give.enqueue(name)) for name in ("date", "large", "huge"))
 
     assert (wrong.status, classes(wrong), large.status) == ("FAILED", [TypeError], "SUCCESSFUL")
-    with pytest.raises(ValueError, match="not kept"):
-        _ = large.return_value
+    assert len(large.return_value) == 2**21
+    assert (huge.status, huge.attempts, "cannot be stored" in huge.errors[0].traceback) == ("FAILED", 1, True)
 
 
 def test_a_job_that_never_ran_has_an_error(app, finished):

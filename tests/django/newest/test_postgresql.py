@@ -50,7 +50,7 @@ def test_a_persistent_connection_is_reused_checked_and_repaired(server, project,
     project.worker()
 
     first, second, *_ = run(tasks.query.prepare(PID), tasks.query.prepare(PID), tasks.acount.prepare())
-    assert first == second == [first[0], 1]  # the log of queries does not grow
+    assert first == second == (first[0], 1)  # the log of queries does not grow
     until(lambda: others(server) == [first[0]])
     server.execute("SELECT pg_terminate_backend(%s)", [first[0]])
     until(lambda: not others(server))

@@ -66,7 +66,7 @@ def throw(name):
 @task
 @task_options(retries=3, backoff=AT_ONCE)
 def give(name):
-    return "x" * 2**21 if name == "large" else dt.date.min
+    return dt.date.min if name == "date" else "x" * (2**21 if name == "large" else 2**24)
 
 
 @task
