@@ -50,6 +50,7 @@ def _compile_lazily(source: Any, *arguments: Any, **options: Any) -> Any:
 
 
 builtins.compile = _compile_lazily
-# Python 3.14 has no objects of these types, but dibs asks for them.
-vars(builtins).update(frozendict=type("frozendict", (dict,), {}), sentinel=type("sentinel", (), {}))
+# Python 3.14 lacks these, but dibs asks for them.
+vars(builtins)["frozendict"] = type("frozendict", (dict,), {})
+vars(builtins)["sentinel"] = type("sentinel", (), {"__init__": lambda *_, **__: None})  # typing_extensions makes one
 vars(typing).setdefault("TypeForm", object())
